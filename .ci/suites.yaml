@@ -134,7 +134,7 @@ suites:
     tier: ci
     help: the long tests of whole meshes in virtual time
     about: overlay/internal/admission/... overlay/internal/peering/... overlay/internal/routing/... overlay/internal/model/...
-    run: go_test "$@" ./overlay ./overlay/overlaytest ./overlay/meshnet ./overlay/meshtest
+    run: go_test "$@" ./overlay ./overlay/core ./overlay/overlaytest ./overlay/meshnet ./overlay/meshtest
     coveredBy: test-long
 
   - name: test-agent
@@ -641,7 +641,7 @@ suites:
   - name: sim-removal
     tier: manual
     help: how fast a revocation reaches 100 simulated gateways, in MESHES (100) meshes; half an hour
-    run: go test -tags crowd -count=1 -v -timeout 120m -run RemovalReaches ./overlay -seeds "${MESHES:-100}"
+    run: go test -tags crowd -count=1 -v -timeout 120m -run RemovalReaches ./overlay/core -seeds "${MESHES:-100}"
 
   - {name: "sim-removal,MESHES=10", tier: heavy, shard: 2, about: overlay}
 
@@ -841,7 +841,7 @@ suites:
   - name: limits
     tier: manual
     help: write the manual's table of size limits from the constants
-    run: WRITE_LIMITS=1 go test -count=1 -run ManualHasTheSizeLimits ./overlay
+    run: WRITE_LIMITS=1 go test -count=1 -run ManualHasTheSizeLimits ./overlay/core
 
   # ---- Measurements. Most rewrite a table in docs/dev/benchmarks.md; DOCS=DIR names a copy to write to.
   # They are no promise to users: see CONTRIBUTING.md.
@@ -878,7 +878,7 @@ suites:
     help: memory and CPU time of a meshd with 1,000 idle peers; root, four minutes
     needs: ip nft
     builds: bin/meshd
-    run: MESHD=$meshd netns_test -tags crowd -run '^$' -bench Crowd -benchtime 1x -timeout 20m ./overlay
+    run: MESHD=$meshd netns_test -tags crowd -run '^$' -bench Crowd -benchtime 1x -timeout 20m ./overlay/core
 
   - name: bench-testbed
     tier: manual

@@ -87,5 +87,5 @@ jobs:
       - uses: actions/setup-go@v6
         with:
           go-version: "1.26"
-      - run: go test -timeout 30m ./overlay ./overlay/meshnet ./overlay/meshtest ./overlay/openvpn ./overlay/overlaytest ./overlay/wireguard ./overlay/internal/datapath/netstack ./planet
+      - run: go test -timeout 30m ./overlay ./overlay/core ./overlay/meshnet ./overlay/meshtest ./overlay/openvpn ./overlay/overlaytest ./overlay/wireguard ./overlay/internal/datapath/netstack ./planet
       - run: go test -run "TestOpenUnderstandsTheCodesOfWinsock|TestSystemAcceptsTheOptionsOfAProbe" ./overlay/internal/datapath/udp

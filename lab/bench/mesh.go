@@ -12,7 +12,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/text/textfmt"
 	"github.com/planetmesh/planetmesh/lab/meshlab"
 	"github.com/planetmesh/planetmesh/lab/netlab"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // mesh is real gateways, which switch on forwarding and clamp TCP by themselves.
@@ -134,7 +134,7 @@ func (m mesh) checkPath(ctx context.Context, lab *meshlab.Lab) error {
 		var up, relayed, tls bool
 		for _, p := range status.Peers {
 			if p.Site == s.far.host {
-				up, relayed = p.State == overlay.PeerUp, p.Relayed
+				up, relayed = p.State == core.PeerUp, p.Relayed
 			}
 			tls = tls || p.TLS // for a relayed path, the status says so of the relay
 		}

@@ -13,7 +13,7 @@ import (
 	"github.com/planetmesh/planetmesh/lab/meshlab"
 	"github.com/planetmesh/planetmesh/lab/netlab"
 	"github.com/planetmesh/planetmesh/lab/netlab/netlabtest"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // campus is two sites whose gateways have one network card each, inside of the LAN that they announce. The
@@ -95,7 +95,7 @@ func othersUp(t *testing.T, lab *meshlab.Lab, hosts ...string) {
 		for _, h := range hosts {
 			s := mustStatus(t, lab, h)
 			for _, p := range s.Peers {
-				if p.State != overlay.PeerUp {
+				if p.State != core.PeerUp {
 					return fmt.Errorf("%s: %s is %s; warnings %q", h, p.Gateway, p.State, s.Warnings)
 				}
 			}
@@ -162,7 +162,7 @@ func TestGatewaysInsideTheLANsThatTheyAnnounce(t *testing.T) {
 	mustRun(t, lab, "gw2b", "sh", "-ec", "ip addr del 10.20.2.2/24 dev eth0; ip addr add 10.20.2.3/24 dev eth0; ip route add default via 10.20.2.254; ip -6 addr flush dev eth0 scope global")
 	testwait.Until(t, func() error {
 		for _, p := range mustStatus(t, lab, "gw1").Peers {
-			if p.Gateway == "gw2b" && p.State == overlay.PeerUp && p.Path.String() == "10.20.2.3:17946" {
+			if p.Gateway == "gw2b" && p.State == core.PeerUp && p.Path.String() == "10.20.2.3:17946" {
 				return nil
 			}
 		}

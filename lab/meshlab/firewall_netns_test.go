@@ -17,7 +17,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 	"github.com/planetmesh/planetmesh/lab/meshlab"
 	"github.com/planetmesh/planetmesh/lab/netlab"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // Site 10 has two gateways, gw10 and gw11, and a container runs on each, behind a
@@ -105,7 +105,7 @@ func TestContainersOfBothGatewaysOfAPairReachOtherSites(t *testing.T) {
 		t.Helper()
 		testwait.Until(t, func() error {
 			routes := mustStatus(t, lab, "gw20").Routes
-			if slices.ContainsFunc(routes, func(r overlay.RouteStatus) bool {
+			if slices.ContainsFunc(routes, func(r core.RouteStatus) bool {
 				return r.Prefix == gateways[0].Prefixes[0] && r.Gateway == activeGateway
 			}) {
 				return nil

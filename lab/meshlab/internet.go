@@ -14,7 +14,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/system/sleep"
 	"github.com/planetmesh/planetmesh/lab/netlab"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // Internet is a laboratory of sites that are connected as real ones are.
@@ -158,17 +158,17 @@ func (w *Internet) Connect(ctx context.Context) error {
 }
 
 // Peer returns the status that the gateway of site from reports for the gateway of site to.
-func (w *Internet) Peer(ctx context.Context, from, to string) (overlay.PeerStatus, error) {
+func (w *Internet) Peer(ctx context.Context, from, to string) (core.PeerStatus, error) {
 	s, err := w.Status(ctx, "gw-"+from)
 	if err != nil {
-		return overlay.PeerStatus{}, err
+		return core.PeerStatus{}, err
 	}
 	for _, p := range s.Peers {
 		if p.Gateway == "gw-"+to {
 			return p, nil
 		}
 	}
-	return overlay.PeerStatus{}, fmt.Errorf("gw-%s does not know gw-%s", from, to)
+	return core.PeerStatus{}, fmt.Errorf("gw-%s does not know gw-%s", from, to)
 }
 
 // ActiveGateway waits until one and the same gateway of a pair is sent its prefix by the first site,
@@ -178,7 +178,7 @@ func (w *Internet) ActiveGateway(ctx context.Context, site string) (host string,
 	lan := prefixf("10.0.%d.0/24", i+1)
 	err = Await(ctx, func() error {
 		s, err := w.Status(ctx, w.Sites[0].Gateways()[0])
-		at := slices.IndexFunc(s.Routes, func(r overlay.RouteStatus) bool { return r.Prefix == lan && len(r.Standby) > 0 })
+		at := slices.IndexFunc(s.Routes, func(r core.RouteStatus) bool { return r.Prefix == lan && len(r.Standby) > 0 })
 		if at < 0 {
 			return errors.Join(err, fmt.Errorf("%v has no standby gateway", lan))
 		}

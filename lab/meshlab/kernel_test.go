@@ -14,7 +14,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 	"github.com/planetmesh/planetmesh/lab/meshlab"
 	"github.com/planetmesh/planetmesh/lab/netlab"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // Two sites with a host each, on a kernel with WireGuard. The environment names the program, which is built
@@ -77,10 +77,10 @@ func losses(ctx context.Context, t *testing.T, lab *meshlab.Lab, from, to string
 
 // This is the one test of make kernel-smoke, which CI runs: keep it short.
 func TestKernelAndAutoForwardPackets(t *testing.T) {
-	meshOfDatapaths(t, os.Getenv("MESHD"), map[overlay.Datapath][]overlay.Datapath{
-		overlay.DatapathKernel:    {overlay.DatapathKernel},
-		overlay.DatapathAuto:      {overlay.DatapathKernel},
-		overlay.DatapathUserspace: {overlay.DatapathUserspace},
+	meshOfDatapaths(t, os.Getenv("MESHD"), map[core.Datapath][]core.Datapath{
+		core.DatapathKernel:    {core.DatapathKernel},
+		core.DatapathAuto:      {core.DatapathKernel},
+		core.DatapathUserspace: {core.DatapathUserspace},
 	})
 }
 
@@ -105,7 +105,7 @@ func TestKernelForwardsWhileMeshdRestarts(t *testing.T) {
 	}
 	full()
 	s, err := lab.Status(ctx, "gw10")
-	if err != nil || s.Self.Datapath != overlay.DatapathKernel {
+	if err != nil || s.Self.Datapath != core.DatapathKernel {
 		t.Errorf("data path %q (%s), %v; want that of the kernel", s.Self.Datapath, s.Self.DatapathWhy, err)
 	}
 	lost := losses(ctx, t, lab, "host10", "host20", func() {

@@ -12,7 +12,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 	"github.com/planetmesh/planetmesh/lab/meshlab"
 	"github.com/planetmesh/planetmesh/lab/netlab"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // routeTo is where a host sends packets for addr: an interface, or "nowhere".
@@ -47,11 +47,11 @@ func TestPacketsForOtherSitesNeverGoToTheProvider(t *testing.T) {
 		}
 	}
 	mustBeFull(t, lab, netlab.PingOptions{})
-	mustRoute(t, lab, "gw10", node, overlay.DefaultInterface, "in a whole mesh")
+	mustRoute(t, lab, "gw10", node, core.DefaultInterface, "in a whole mesh")
 	if err := lab.Kill("gw20"); err != nil {
 		t.Fatal(err)
 	}
-	mustRoute(t, lab, "gw10", node, overlay.DefaultInterface, "without the other gateway")
+	mustRoute(t, lab, "gw10", node, core.DefaultInterface, "without the other gateway")
 
 	if err := lab.Kill("gw10"); err != nil {
 		t.Fatal(err)
@@ -114,7 +114,7 @@ func TestGatewayWithoutItsLANLetsTheOtherGoFirst(t *testing.T) {
 	testwait.Until(t, func() error {
 		// The standby is active for a moment if its path is validated sooner.
 		for _, p := range mustStatus(t, lab, "gw30").Peers {
-			if p.State != overlay.PeerUp {
+			if p.State != core.PeerUp {
 				return errors.New("site 30 does not reach " + p.Gateway)
 			}
 		}

@@ -13,7 +13,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 	"github.com/planetmesh/planetmesh/lab/meshlab"
 	"github.com/planetmesh/planetmesh/lab/netlab"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // meshd is the program under test.
@@ -114,7 +114,7 @@ func mustCopy(t *testing.T, lab *meshlab.Lab, from, to string, size int64) time.
 	return time.Since(began)
 }
 
-func mustStatus(t *testing.T, lab *meshlab.Lab, host string) overlay.Status {
+func mustStatus(t *testing.T, lab *meshlab.Lab, host string) core.Status {
 	t.Helper()
 	s, err := lab.Status(testwait.Context(t), host)
 	if err != nil {
@@ -145,5 +145,5 @@ func gateway(t *testing.T, topology netlab.Topology, host string) meshlab.Gatewa
 
 func routesTo(t *testing.T, lab *meshlab.Lab, host string) string {
 	t.Helper()
-	return strings.TrimSpace(mustRun(t, lab, host, "ip", "route", "show", "dev", overlay.DefaultInterface))
+	return strings.TrimSpace(mustRun(t, lab, host, "ip", "route", "show", "dev", core.DefaultInterface))
 }

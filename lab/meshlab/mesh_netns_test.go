@@ -11,7 +11,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 	"github.com/planetmesh/planetmesh/lab/meshlab"
 	"github.com/planetmesh/planetmesh/lab/netlab"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // The world of these tests, unless one says otherwise:
@@ -240,13 +240,13 @@ func TestToolsReadARunningMesh(t *testing.T) {
 }
 
 func testWgShowReadsTheRunningDevice(t *testing.T, lab *meshlab.Lab) {
-	out := mustRun(t, lab, "gw10", "wg", "show", overlay.DefaultInterface)
+	out := mustRun(t, lab, "gw10", "wg", "show", core.DefaultInterface)
 	for _, want := range []string{"10.4.0.91:", "10.4.0.92:", "192.168.20.0/24", "192.168.30.0/24", "latest handshake"} {
 		if !strings.Contains(out, want) {
 			t.Errorf("wg show lacks %q:\n%s", want, out)
 		}
 	}
-	if _, err := lab.World().Host("gw10").Run(t.Context(), "wg", "set", overlay.DefaultInterface, "listen-port", "999"); err == nil {
+	if _, err := lab.World().Host("gw10").Run(t.Context(), "wg", "set", core.DefaultInterface, "listen-port", "999"); err == nil {
 		t.Error("wg set was accepted: the records would lie")
 	}
 }

@@ -19,7 +19,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/lab/netlab"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // Lab is a world with meshd on some of its hosts. It is safe for concurrent use.
@@ -182,7 +182,7 @@ func (l *Lab) Reload(host string) error { return l.Process(host).Signal(syscall.
 
 // Status queries the control socket of the daemon on host. Tests poll the status, and starting meshd status each time
 // would take more CPU than the gateways do.
-func (l *Lab) Status(ctx context.Context, host string) (s overlay.Status, err error) {
+func (l *Lab) Status(ctx context.Context, host string) (s core.Status, err error) {
 	dial := func(context.Context, string, string) (conn net.Conn, err error) {
 		err = l.world.Host(host).Do(func() (err error) {
 			conn, err = new(net.Dialer).DialContext(ctx, "unix", "/run/meshd/meshd.sock")

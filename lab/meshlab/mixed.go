@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/lab/netlab"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // Mixed is the reference deployment in which the router of site 30 does not run meshd:
@@ -232,7 +232,7 @@ func (l *Lab) AwaitRoutes(ctx context.Context, host string, want ...netip.Prefix
 			return err
 		}
 		missing := slices.DeleteFunc(slices.Clone(want), func(p netip.Prefix) bool {
-			return slices.ContainsFunc(s.Routes, func(r overlay.RouteStatus) bool { return r.Prefix == p })
+			return slices.ContainsFunc(s.Routes, func(r core.RouteStatus) bool { return r.Prefix == p })
 		})
 		if len(missing) == 0 {
 			return nil

@@ -8,16 +8,16 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 	"github.com/planetmesh/planetmesh/lab/meshlab"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // This machine's kernel may have no WireGuard: TestKernelAndAutoForwardPackets covers that data path in QEMU.
 func TestUserspaceDatapathsForwardPackets(t *testing.T) {
 	t.Parallel()
-	meshOfDatapaths(t, meshd, map[overlay.Datapath][]overlay.Datapath{
-		overlay.DatapathUserspace:   {overlay.DatapathUserspace},
-		overlay.DatapathWireGuardGo: {overlay.DatapathWireGuardGo},
-		overlay.DatapathAuto:        {overlay.DatapathKernel, overlay.DatapathUserspace},
+	meshOfDatapaths(t, meshd, map[core.Datapath][]core.Datapath{
+		core.DatapathUserspace:   {core.DatapathUserspace},
+		core.DatapathWireGuardGo: {core.DatapathWireGuardGo},
+		core.DatapathAuto:        {core.DatapathKernel, core.DatapathUserspace},
 	})
 }
 
@@ -46,7 +46,7 @@ func TestEveryKindOfDeviceJoinsAMesh(t *testing.T) {
 			switch {
 			case err != nil:
 				return err
-			case peer.State != overlay.PeerUp:
+			case peer.State != core.PeerUp:
 				return fmt.Errorf("peer %s is %s", site.Name, peer.State)
 			case site.Name == "none": // control plane only
 				return nil

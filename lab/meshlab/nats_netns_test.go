@@ -13,7 +13,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 	"github.com/planetmesh/planetmesh/lab/meshlab"
 	"github.com/planetmesh/planetmesh/lab/netlab"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // hidden are gateways behind NATs of their own, the outermost first, in the order in which they join. The first one has a
@@ -80,7 +80,7 @@ func TestGatewaysBehindNATsMeet(t *testing.T) {
 		var apart []string
 		for _, g := range gateways {
 			for _, p := range mustStatus(t, lab, g.Host).Peers {
-				if p.State != overlay.PeerUp || p.Relayed {
+				if p.State != core.PeerUp || p.Relayed {
 					apart = append(apart, g.Site+"-"+p.Site)
 				}
 			}

@@ -11,7 +11,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 	"github.com/planetmesh/planetmesh/lab/meshlab"
 	"github.com/planetmesh/planetmesh/lab/netlab"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // behindRelays is two sites behind routers that give each destination another port, so that their gateways never find each
@@ -60,7 +60,7 @@ func relayOf(t *testing.T, lab *meshlab.Lab, from, to string) string {
 		t.Fatal(err)
 	}
 	for _, p := range s.Peers {
-		if p.Gateway == to && p.State == overlay.PeerUp {
+		if p.Gateway == to && p.State == core.PeerUp {
 			return p.Relay
 		}
 	}

@@ -13,7 +13,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/lab/meshlab"
 	"github.com/planetmesh/planetmesh/lab/netlab"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // first and a run this program, and old that of the release. A leaf joins at the host gw-app.
@@ -58,7 +58,7 @@ func TestReleasedGatewaySharesAMeshWithLeaves(t *testing.T) {
 			s, err := w.Status(ctx, host)
 			var got []string
 			for _, p := range s.Peers {
-				if got = append(got, p.Gateway); p.State != overlay.PeerUp {
+				if got = append(got, p.Gateway); p.State != core.PeerUp {
 					return fmt.Errorf("%s: %s is %s", host, p.Gateway, p.State)
 				}
 			}

@@ -13,7 +13,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 	"github.com/planetmesh/planetmesh/lab/meshlab"
 	"github.com/planetmesh/planetmesh/lab/netlab"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // All state is written by the release: RELEASE is its number, MESHD_RELEASED its meshd.
@@ -63,7 +63,7 @@ func TestReleasedMeshIsUpgradedWithoutAStep(t *testing.T) {
 		}
 		says("gw-a", "remove c --stolen --yes", "gw-c")
 		w.must(meshlab.Await(ctx, func() error {
-			if p, err := w.Peer(ctx, "b", "c"); p.State != overlay.PeerRevoked {
+			if p, err := w.Peer(ctx, "b", "c"); p.State != core.PeerRevoked {
 				return fmt.Errorf("the release takes the removed gateway for %s: %w", p.State, err)
 			}
 			return nil

@@ -12,7 +12,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 	"github.com/planetmesh/planetmesh/lab/meshlab"
 	"github.com/planetmesh/planetmesh/lab/netlab"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // TestRecipesWithRealRoutingDaemons runs the blocks of docs/routing.md in the world of meshlab.CampusDrawing.
@@ -71,7 +71,7 @@ func testRecipe(t *testing.T, daemon, protocol string) {
 		testwait.Until(t, func() error {
 			s := mustStatus(t, c.Lab, "gw-a").Self.Routes
 			routes := routesTo(t, c.Lab, "gw-zurich")
-			if strings.Contains(routes, prefix) != want || slices.ContainsFunc(s, func(r overlay.Route) bool { return r.Prefix.String() == prefix }) != want {
+			if strings.Contains(routes, prefix) != want || slices.ContainsFunc(s, func(r core.Route) bool { return r.Prefix.String() == prefix }) != want {
 				return fmt.Errorf("gw-a announces %v, and gw-zurich has\n%s\nwant %s: %v", s, routes, prefix, want)
 			}
 			return nil

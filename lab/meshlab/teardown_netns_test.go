@@ -16,7 +16,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 	"github.com/planetmesh/planetmesh/lab/meshlab"
 	"github.com/planetmesh/planetmesh/lab/netlab"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 	"github.com/planetmesh/planetmesh/overlay/meshnet"
 )
 
@@ -134,7 +134,7 @@ func TestHostsLearnThatTheRunOfAProgramHasEnded(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
-				return meshnet.Config{Ticket: ticket, Store: new(overlay.MemStore)}
+				return meshnet.Config{Ticket: ticket, Store: new(core.MemStore)}
 			}
 			lima, cfg := lab.World().Host("lima"), join("app", "10.99.0.1/32")
 			other, _ := startProgram(t, lima, join("other", "10.99.0.2/32"))

@@ -13,7 +13,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 	"github.com/planetmesh/planetmesh/lab/netlab"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // A campus lets no UDP out. Its gateway joins with a ticket alone, and when the relay that it
@@ -53,7 +53,7 @@ func TestSiteWithoutUDPComesInOverTLS(t *testing.T) {
 		}
 		n := 0
 		for _, p := range s.Peers {
-			if p.State == overlay.PeerUp && p.TLS {
+			if p.State == core.PeerUp && p.TLS {
 				n++
 			}
 		}

@@ -10,7 +10,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 	"github.com/planetmesh/planetmesh/lab/meshlab"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // Site 10 has two gateways. A strict firewall and an ACL stay in force at the active one, and a fault is added to them.
@@ -46,8 +46,8 @@ func TestGatewayThatForwardsNothingYieldsAndOneThatIsStrictDoesNot(t *testing.T)
 					}
 					mustRun(t, lab, "gw30", "sh", "-c", "ping -c1 -W0.2 192.168.10.101 || true")
 					mustRun(t, lab, "master01", "sh", "-c", "ping -c1 -W0.1 192.168.20.1 || true")
-					warned := slices.ContainsFunc(mustStatus(t, lab, active).Findings, func(f overlay.Finding) bool { return f.Check == "not-forwarding" })
-					used := slices.ContainsFunc(mustStatus(t, lab, "gw30").Routes, func(r overlay.RouteStatus) bool {
+					warned := slices.ContainsFunc(mustStatus(t, lab, active).Findings, func(f core.Finding) bool { return f.Check == "not-forwarding" })
+					used := slices.ContainsFunc(mustStatus(t, lab, "gw30").Routes, func(r core.RouteStatus) bool {
 						return r.Prefix.String() == "192.168.10.0/24" && r.Gateway == gateway
 					})
 					if warned != yields || used == yields {
@@ -105,7 +105,7 @@ func awaitWarningDuringPings(t *testing.T, lab *meshlab.Lab, gateway, check stri
 	t.Helper()
 	testwait.True(t, gateway+" warns with "+check, func() bool {
 		mustRun(t, lab, "master01", "sh", "-c", "ping -c1 -W0.5 192.168.20.1 || true")
-		return slices.ContainsFunc(mustStatus(t, lab, gateway).Findings, func(f overlay.Finding) bool { return f.Check == check })
+		return slices.ContainsFunc(mustStatus(t, lab, gateway).Findings, func(f core.Finding) bool { return f.Check == check })
 	})
 }
 

@@ -9,7 +9,7 @@ import (
 	"golang.zx2c4.com/wireguard/wgctrl/wgtypes"
 
 	"github.com/planetmesh/planetmesh/lab/meshlab"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 func testWgctrlReadsTheRunningDeviceAndCannotChangeIt(t *testing.T, lab *meshlab.Lab) {
@@ -22,8 +22,8 @@ func testWgctrlReadsTheRunningDeviceAndCannotChangeIt(t *testing.T, lab *meshlab
 		}
 		defer client.Close()
 		port := 999
-		changed = client.ConfigureDevice(overlay.DefaultInterface, wgtypes.Config{ListenPort: &port})
-		device, err = client.Device(overlay.DefaultInterface)
+		changed = client.ConfigureDevice(core.DefaultInterface, wgtypes.Config{ListenPort: &port})
+		device, err = client.Device(core.DefaultInterface)
 		return err
 	})
 	if err != nil {
@@ -32,7 +32,7 @@ func testWgctrlReadsTheRunningDeviceAndCannotChangeIt(t *testing.T, lab *meshlab
 	if changed == nil {
 		t.Error("the device took a configuration that the records do not have")
 	}
-	if device.ListenPort != overlay.DefaultPort && device.ListenPort != 0 {
+	if device.ListenPort != core.DefaultPort && device.ListenPort != 0 {
 		t.Errorf("port: got %d", device.ListenPort)
 	}
 	endpoints := make(map[string]bool)

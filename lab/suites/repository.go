@@ -63,7 +63,7 @@ func readPackages(tree fs.FS) (packages, error) {
 // onlyForTypes reports whether an import leads to no code that runs. Package meshlab starts bin/meshd, and decodes its
 // status into the types of the library. A suite that tests the mesh is about meshd.
 func onlyForTypes(importer, imported string) bool {
-	return importer == "lab/meshlab" && imported == "overlay"
+	return importer == "lab/meshlab" && imported == "overlay/core"
 }
 
 func isTestFile(name string) bool {

@@ -18,11 +18,11 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 	"github.com/planetmesh/planetmesh/overlay/meshnet"
 )
 
-// rejoinCheck is how often Serve checks whether the gateway has a new overlay.Mesh. That happens when an ephemeral member,
+// rejoinCheck is how often Serve checks whether the gateway has a new core.Mesh. That happens when an ephemeral member,
 // which has joined with a ticket of --ephemeral, joins again.
 const rejoinCheck = time.Second
 
@@ -39,7 +39,7 @@ func Serve(ctx context.Context, g *meshnet.Gateway, dir string) error {
 		_ = g.Wait() // the program reports that error
 		cancel()
 	}()
-	var served *overlay.Mesh
+	var served *core.Mesh
 	for {
 		if mesh := g.Mesh(); mesh != served { // otherwise the mesh has ended, and the member has not joined again yet
 			served = mesh
@@ -56,7 +56,7 @@ func Serve(ctx context.Context, g *meshnet.Gateway, dir string) error {
 }
 
 // serveMesh serves the control socket for one mesh. It returns when ctx or the mesh has ended.
-func serveMesh(ctx context.Context, mesh *overlay.Mesh, dir string) error {
+func serveMesh(ctx context.Context, mesh *core.Mesh, dir string) error {
 	socket, err := ctl.Listen(dir)
 	if err != nil {
 		return err

@@ -1,14 +1,14 @@
 package overlaytest
 
-import "github.com/planetmesh/planetmesh/overlay"
+import "github.com/planetmesh/planetmesh/overlay/core"
 
 // disk is the persistent state of a gateway, which survives a stop or a crash.
-type disk struct{ store *overlay.MemStore }
+type disk struct{ store *core.MemStore }
 
 // open returns the store on the disk, and creates an empty store if there is none.
-func (d *disk) open() *overlay.MemStore {
+func (d *disk) open() *core.MemStore {
 	if d.store == nil {
-		d.store = new(overlay.MemStore)
+		d.store = new(core.MemStore)
 	}
 	return d.store
 }
@@ -17,7 +17,7 @@ func (d *disk) open() *overlay.MemStore {
 func (d *disk) crash() { d.replace(d.open()) }
 
 // replace makes the disk a copy of a store; nil empties it.
-func (d *disk) replace(with *overlay.MemStore) {
+func (d *disk) replace(with *core.MemStore) {
 	d.store = nil
 	if with != nil {
 		d.store = with.Clone()

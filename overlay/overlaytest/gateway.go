@@ -8,7 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 	"github.com/planetmesh/planetmesh/overlay/internal/diagnosis/simhook"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/engine"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
@@ -17,7 +17,7 @@ import (
 
 // Gateway is one gateway of a World. Call its methods from the goroutine that owns the World.
 //
-// The Gateway, its host and its disk last as long as the World. Each Start begins a run: a new overlay.Mesh, which lasts
+// The Gateway, its host and its disk last as long as the World. Each Start begins a run: a new core.Mesh, which lasts
 // until Stop or Crash. During a run, hooks in the mesh report each decision of the gateway to the invariants.
 type Gateway struct {
 	Index    int
@@ -30,12 +30,12 @@ type Gateway struct {
 	behind []NATOptions // the options of the NATs in front of the gateway, the outermost first
 	nats   []*NAT       // the NAT for each entry of behind
 	disk   *disk
-	backup *overlay.MemStore // the disk as it was right after the first start
-	second bool              // the gateway is the second of the two gateways of its site
-	routes []overlay.Route   // the routes to announce; nil means all granted prefixes
-	offset atomic.Int64      // the skew of the gateway's wall clock, in nanoseconds
+	backup *core.MemStore // the disk as it was right after the first start
+	second bool           // the gateway is the second of the two gateways of its site
+	routes []core.Route   // the routes to announce; nil means all granted prefixes
+	offset atomic.Int64   // the skew of the gateway's wall clock, in nanoseconds
 
-	mesh     *overlay.Mesh   // nil while the gateway does not run
+	mesh     *core.Mesh      // nil while the gateway does not run
 	inside   simhook.Inside  // the internal state of mesh
 	run      *observedRun    // the current or the last run
 	id       trust.GatewayID // the ID of the current or the last run; zero before the first start
@@ -45,7 +45,7 @@ type Gateway struct {
 }
 
 // Mesh returns the running mesh, nil if there is none.
-func (g *Gateway) Mesh() *overlay.Mesh { return g.mesh }
+func (g *Gateway) Mesh() *core.Mesh { return g.mesh }
 
 // Host returns the gateway's host in the underlay.
 func (g *Gateway) Host() *Host { return g.host }
@@ -57,9 +57,9 @@ func (g *Gateway) now() time.Time { return time.Now().Add(time.Duration(g.offset
 func (g *Gateway) SetClock(offset time.Duration) { g.offset.Store(int64(offset)) }
 
 // config is what the gateway is started with.
-func (g *Gateway) config() overlay.Config {
-	c := overlay.Config{
-		Store: g.disk.open(), Device: overlay.DeviceNone, Port: overlay.DefaultPort,
+func (g *Gateway) config() core.Config {
+	c := core.Config{
+		Store: g.disk.open(), Device: core.DeviceNone, Port: core.DefaultPort,
 		ListenPacket: g.host.ListenPacket, LocalAddrs: g.host.Addrs, Now: g.now, Routes: g.routes,
 		LookupHost: g.world.lookupFor(g),
 	}
@@ -117,7 +117,7 @@ func (g *Gateway) Start() error {
 	if w.options.Carrier != Nothing {
 		hooks.Device = g.openDevice
 	}
-	m, err := overlay.Open(simhook.NewContext(w.t.Context(), hooks), g.config())
+	m, err := core.Open(simhook.NewContext(w.t.Context(), hooks), g.config())
 	if err != nil {
 		return fmt.Errorf("start %s: %w", g.Name, err)
 	}
@@ -179,7 +179,7 @@ func (g *Gateway) Enrol() error {
 
 // SetRoutes changes what the gateway announces, also for later starts; nil
 // means all that is granted.
-func (g *Gateway) SetRoutes(routes []overlay.Route) error {
+func (g *Gateway) SetRoutes(routes []core.Route) error {
 	g.routes = routes
 	g.world.invariants.allowWithdrawals(g)
 	if g.mesh == nil {
@@ -187,7 +187,7 @@ func (g *Gateway) SetRoutes(routes []overlay.Route) error {
 	}
 	if routes == nil {
 		for _, p := range g.Prefixes {
-			routes = append(routes, overlay.Route{Prefix: p})
+			routes = append(routes, core.Route{Prefix: p})
 		}
 	}
 	return g.mesh.SetRoutes(context.Background(), routes)

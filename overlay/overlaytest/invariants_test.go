@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/engine"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
@@ -112,7 +112,7 @@ func TestConvergedNoticesWhatIsMissing(t *testing.T) {
 		if err := w.Converged(); err != nil {
 			t.Errorf("nothing happened, but %v", err)
 		}
-		if err := w.Gateway(3).mesh.SetRoutes(t.Context(), []overlay.Route{}); err != nil {
+		if err := w.Gateway(3).mesh.SetRoutes(t.Context(), []core.Route{}); err != nil {
 			t.Fatal(err)
 		}
 		w.invariants.allowWithdrawals(w.Gateway(3))

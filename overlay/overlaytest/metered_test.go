@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // countedConn counts the bytes of both directions, with the headers of IPv4 and UDP.
@@ -45,7 +45,7 @@ func inMeteredWorld(t *testing.T, o WorldOptions, metered []int, test func(*test
 	synctest.Test(t, func(t *testing.T) {
 		w := &meteredWorld{pathWorld: &pathWorld{t: t}}
 		o.Network = Options{Link: Link{Delay: 20 * time.Millisecond}, Seed: 1}
-		o.Configure = func(g *Gateway, c *overlay.Config) {
+		o.Configure = func(g *Gateway, c *core.Config) {
 			c.Metered = slices.Contains(metered, g.Index)
 			if listen := c.ListenPacket; g.Index == metered[0] {
 				c.ListenPacket = func(ctx context.Context, port uint16) (net.PacketConn, error) {
@@ -157,7 +157,7 @@ func TestMeteredGatewayCatchesUpOnWhatGossipLost(t *testing.T) {
 	inMeteredWorld(t, WorldOptions{Gateways: 3}, []int{2}, func(t *testing.T, w *meteredWorld) {
 		time.Sleep(2 * time.Minute) // virtual
 		w.SetHostility(HostileSilent)
-		if err := w.Gateway(1).SetRoutes([]overlay.Route{}); err != nil {
+		if err := w.Gateway(1).SetRoutes([]core.Route{}); err != nil {
 			t.Fatal(err)
 		}
 		time.Sleep(2 * time.Second) // virtual

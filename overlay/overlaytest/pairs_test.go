@@ -8,7 +8,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/emulation/natbox"
 	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // place is where a gateway stands: behind which NATs, the outermost first, and what these come to.
@@ -57,7 +57,7 @@ type way struct{ up, relayed bool }
 func (g *Gateway) wayTo(other *Gateway) way {
 	for _, p := range g.mesh.Status().Peers {
 		if p.Gateway == other.Name {
-			return way{p.State == overlay.PeerUp, p.Relayed}
+			return way{p.State == core.PeerUp, p.Relayed}
 		}
 	}
 	return way{}

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // filter drops some types of WireGuard messages, and a share of all datagrams, between some gateways. A World
@@ -56,7 +56,7 @@ func inPathWorld(t *testing.T, gateways int, test func(*testing.T, *pathWorld)) 
 		w := &pathWorld{t: t}
 		w.World = NewWorld(t, WorldOptions{
 			Gateways: gateways, Carrier: Model, Network: Options{Link: shortLink, Seed: 1},
-			Configure: func(g *Gateway, c *overlay.Config) {
+			Configure: func(g *Gateway, c *core.Config) {
 				listen := c.ListenPacket
 				c.ListenPacket = func(ctx context.Context, port uint16) (net.PacketConn, error) {
 					conn, err := listen(ctx, port)
@@ -72,9 +72,9 @@ func inPathWorld(t *testing.T, gateways int, test func(*testing.T, *pathWorld)) 
 	})
 }
 
-func (w *pathWorld) peer(i, j int) overlay.PeerStatus {
+func (w *pathWorld) peer(i, j int) core.PeerStatus {
 	peers := w.Gateway(i).Mesh().Status().Peers
-	return peers[slices.IndexFunc(peers, func(p overlay.PeerStatus) bool { return p.Gateway == w.Gateway(j).Name })]
+	return peers[slices.IndexFunc(peers, func(p core.PeerStatus) bool { return p.Gateway == w.Gateway(j).Name })]
 }
 
 func (w *pathWorld) warns(i int, text string) bool {
@@ -82,10 +82,10 @@ func (w *pathWorld) warns(i int, text string) bool {
 }
 
 // uses is the condition that gateways 1 and 2 both reach each other so.
-func (w *pathWorld) uses(relayed bool, why overlay.PathReason) func() bool {
+func (w *pathWorld) uses(relayed bool, why core.PathReason) func() bool {
 	return func() bool {
-		is := func(p overlay.PeerStatus) bool {
-			return p.State == overlay.PeerUp && p.Relayed == relayed && p.PathReason == why
+		is := func(p core.PeerStatus) bool {
+			return p.State == core.PeerUp && p.Relayed == relayed && p.PathReason == why
 		}
 		return is(w.peer(1, 2)) && is(w.peer(2, 1))
 	}
@@ -146,14 +146,14 @@ func TestTrafficLeavesAPathThatDropsWireGuardAndReturns(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			inPathWorld(t, 3, func(t *testing.T, w *pathWorld) {
 				w.filter.Store(&c.filter)
-				w.await(c.within, "the relay", w.uses(true, overlay.PathBlocked))
+				w.await(c.within, "the relay", w.uses(true, core.PathBlocked))
 				if !w.warns(1, "drops WireGuard") || !w.warns(2, "drops WireGuard") || w.warns(0, "WireGuard") {
 					t.Error("want a warning at both ends, and none at the relay")
 				}
 				time.Sleep(6 * time.Second) // virtual
 				w.allArrive(2 * int(c.within/time.Second))
 				w.filter.Store(nil)
-				w.await(5*time.Minute, "the direct path", w.uses(false, overlay.PathDirect))
+				w.await(5*time.Minute, "the direct path", w.uses(false, core.PathDirect))
 				w.allArrive(10)
 				if w.warns(1, "WireGuard") || w.warns(2, "WireGuard") {
 					t.Error("the warning stays")
@@ -185,9 +185,9 @@ func TestBlockedPathWithoutAnAlternativeIsAWarning(t *testing.T) {
 func TestRelayWinsOverAMuchWorseDirectPath(t *testing.T) {
 	testwait.Long(t)
 	t.Parallel()
-	for why, degrade := range map[overlay.PathReason]func(*pathWorld){
-		overlay.PathLoss:    func(w *pathWorld) { w.filter.Store(&filter{pairs: [][2]int{{1, 2}, {2, 1}}, loss: 3}) },
-		overlay.PathLatency: func(w *pathWorld) { w.SetLink(1, 2, Link{Delay: 300 * time.Millisecond}) },
+	for why, degrade := range map[core.PathReason]func(*pathWorld){
+		core.PathLoss:    func(w *pathWorld) { w.filter.Store(&filter{pairs: [][2]int{{1, 2}, {2, 1}}, loss: 3}) },
+		core.PathLatency: func(w *pathWorld) { w.SetLink(1, 2, Link{Delay: 300 * time.Millisecond}) },
 	} {
 		t.Run(string(why), func(t *testing.T) {
 			inPathWorld(t, 3, func(_ *testing.T, w *pathWorld) {
@@ -196,7 +196,7 @@ func TestRelayWinsOverAMuchWorseDirectPath(t *testing.T) {
 				w.holds(3*time.Minute, "the relay", func() bool { return w.peer(1, 2).Relayed && w.peer(2, 1).Relayed })
 				w.ResetLink(1, 2)
 				w.filter.Store(nil)
-				w.await(2*time.Minute, "the direct path", w.uses(false, overlay.PathDirect))
+				w.await(2*time.Minute, "the direct path", w.uses(false, core.PathDirect))
 			})
 		})
 	}
@@ -210,7 +210,7 @@ func TestBadUplinkIsNoReasonForARelay(t *testing.T) {
 		w.filter.Store(&filter{pairs: [][2]int{{1, 0}, {1, 2}}, loss: 2})
 		w.SetLink(1, 0, congested)
 		w.SetLink(1, 2, congested)
-		w.holds(3*time.Minute, "the direct path", w.uses(false, overlay.PathDirect))
+		w.holds(3*time.Minute, "the direct path", w.uses(false, core.PathDirect))
 		if c := w.Gateway(1).Mesh().Status().Counters; c["path.comparisons"] == 0 || c["path.blocked"] != 0 {
 			t.Errorf("%d comparisons, blocked %d times", c["path.comparisons"], c["path.blocked"])
 		}
@@ -221,7 +221,7 @@ func TestRulesPinPathsInBothDirections(t *testing.T) {
 	testwait.Long(t)
 	t.Parallel()
 	inPathWorld(t, 3, func(t *testing.T, w *pathWorld) {
-		set := func(rules ...overlay.PathRule) {
+		set := func(rules ...core.PathRule) {
 			if err := w.Gateway(1).Mesh().SetPaths(rules); err != nil {
 				t.Fatal(err)
 			}
@@ -229,35 +229,35 @@ func TestRulesPinPathsInBothDirections(t *testing.T) {
 		relayed := func(want bool) func() bool {
 			return func() bool {
 				a, b := w.peer(1, 2), w.peer(2, 1)
-				return a.State == overlay.PeerUp && b.State == overlay.PeerUp && a.Relayed == want && b.Relayed == want && a.PathReason == overlay.PathPinned
+				return a.State == core.PeerUp && b.State == core.PeerUp && a.Relayed == want && b.Relayed == want && a.PathReason == core.PathPinned
 			}
 		}
-		set(overlay.PathRule{To: "*", Use: overlay.PathUseRelay, Via: w.Gateway(0).Name})
+		set(core.PathRule{To: "*", Use: core.PathUseRelay, Via: w.Gateway(0).Name})
 		w.await(15*time.Second, "the relay", relayed(true))
 		w.allArrive(30)
 
-		set(overlay.PathRule{To: "*", Use: overlay.PathUseRelay}, overlay.PathRule{To: w.Gateway(2).Site, Use: overlay.PathUseDirect})
+		set(core.PathRule{To: "*", Use: core.PathUseRelay}, core.PathRule{To: w.Gateway(2).Site, Use: core.PathUseDirect})
 		w.await(15*time.Second, "the direct path", relayed(false))
 		w.filter.Store(&filter{pairs: [][2]int{{1, 2}}, loss: 3})
 		w.holds(90*time.Second, "the lossy direct path", func() bool { return !w.peer(1, 2).Relayed && !w.peer(2, 1).Relayed })
 		w.Cut(1, 2)
 		time.Sleep(30 * time.Second) // virtual
-		if a, b := w.peer(1, 2), w.peer(2, 1); a.State == overlay.PeerUp || b.State == overlay.PeerUp {
+		if a, b := w.peer(1, 2), w.peer(2, 1); a.State == core.PeerUp || b.State == core.PeerUp {
 			w.fail("a forbidden path is used")
 		}
 
 		if trouble := w.peer(1, 2).Trouble(time.Now()); !strings.Contains(trouble, "a rule in paths") {
 			t.Errorf("the status does not name the rule: %s", trouble)
 		}
-		set(overlay.PathRule{To: w.Gateway(0).Site, Use: overlay.PathUseRelay})
+		set(core.PathRule{To: w.Gateway(0).Site, Use: core.PathUseRelay})
 		w.await(30*time.Second, "a warning that the only relay has no relay", func() bool { return w.warns(1, "no other gateway is a relay") })
 
-		set(overlay.PathRule{To: "atlantis", Use: overlay.PathUseDirect})
-		w.await(30*time.Second, "the relay", w.uses(true, overlay.PathNoDirectPath))
+		set(core.PathRule{To: "atlantis", Use: core.PathUseDirect})
+		w.await(30*time.Second, "the relay", w.uses(true, core.PathNoDirectPath))
 		if !w.warns(1, `"atlantis"`) {
 			t.Error("no warning about a rule that names no peer")
 		}
-		for _, bad := range [][]overlay.PathRule{{{}}, {{To: "a", Use: "tls"}}, {{To: "a", Via: "b"}}, {{To: "a"}, {To: "a"}}} {
+		for _, bad := range [][]core.PathRule{{{}}, {{To: "a", Use: "tls"}}, {{To: "a", Via: "b"}}, {{To: "a"}, {To: "a"}}} {
 			if w.Gateway(1).Mesh().SetPaths(bad) == nil {
 				t.Errorf("%+v is accepted", bad)
 			}

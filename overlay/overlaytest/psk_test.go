@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // streamless loses the datagrams of streams while told to; probes and WireGuard pass.
@@ -38,7 +38,7 @@ func TestPacketsGoOnWhereStreamsEnd(t *testing.T) {
 				var losing atomic.Bool
 				w := NewWorld(t, WorldOptions{
 					Gateways: 2, Carrier: WireGuard, Network: Options{Link: Link{Delay: 20 * time.Millisecond}},
-					Configure: func(_ *Gateway, c *overlay.Config) {
+					Configure: func(_ *Gateway, c *core.Config) {
 						listen := c.ListenPacket
 						c.ListenPacket = func(ctx context.Context, port uint16) (net.PacketConn, error) {
 							conn, err := listen(ctx, port)

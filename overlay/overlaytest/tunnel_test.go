@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // modemConn is a socket in a network in which one gateway has a modem that drops large datagrams.
@@ -69,7 +69,7 @@ func testModem(t *testing.T, gateways int, fault modem) {
 	w := &pathWorld{t: t}
 	w.World = NewWorld(t, WorldOptions{
 		Gateways: gateways, Carrier: Model, Network: Options{Link: shortLink, Seed: 1},
-		Configure: func(g *Gateway, c *overlay.Config) {
+		Configure: func(g *Gateway, c *core.Config) {
 			listen := c.ListenPacket
 			c.ListenPacket = func(ctx context.Context, port uint16) (net.PacketConn, error) {
 				conn, err := listen(ctx, port)
@@ -80,7 +80,7 @@ func testModem(t *testing.T, gateways int, fault modem) {
 	defer w.Stop() // the invariants know no modems
 	w.StartAll()
 	w.MustConverge(time.Minute)
-	allAre := func(state overlay.PeerState) func() bool {
+	allAre := func(state core.PeerState) func() bool {
 		return func() bool {
 			w.sendLarge()
 			for other := range fault.gateway {
@@ -91,19 +91,19 @@ func testModem(t *testing.T, gateways int, fault modem) {
 			return true
 		}
 	}
-	w.holds(20*time.Second, "up", allAre(overlay.PeerUp))
+	w.holds(20*time.Second, "up", allAre(core.PeerUp))
 	current.Store(&fault)
-	w.await(30*time.Second, "unreachable at both ends", allAre(overlay.PeerUnreachable))
+	w.await(30*time.Second, "unreachable at both ends", allAre(core.PeerUnreachable))
 	time.Sleep(15 * time.Second) // virtual: the gateways try the other paths
-	w.holds(3*time.Minute, "unreachable at both ends", allAre(overlay.PeerUnreachable))
+	w.holds(3*time.Minute, "unreachable at both ends", allAre(core.PeerUnreachable))
 	if !w.warns(0, "large datagrams") || !w.warns(fault.gateway, "large datagrams") {
 		t.Error("want a warning at both ends")
 	}
-	if gateways == 3 && w.peer(0, 1).State != overlay.PeerUp {
+	if gateways == 3 && w.peer(0, 1).State != core.PeerUp {
 		t.Error("the tunnel between the other gateways is not up")
 	}
 	current.Store(nil)
-	w.await(time.Minute, "up again", allAre(overlay.PeerUp))
+	w.await(time.Minute, "up again", allAre(core.PeerUp))
 }
 
 func TestOutageIsNoBlackHole(t *testing.T) {

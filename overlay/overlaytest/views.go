@@ -7,7 +7,7 @@ import (
 	"slices"
 	"testing/synctest"
 
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
@@ -87,7 +87,7 @@ func (w *World) compareGroup(group []*Gateway) error {
 		}
 	}
 	owners := make(map[netip.Prefix]trust.GatewayID) // the peer to which the gateways so far route each prefix
-	announced := make([][]overlay.Route, len(w.gateways))
+	announced := make([][]core.Route, len(w.gateways))
 	for _, g := range group {
 		announced[g.Index] = g.mesh.Routes()
 	}
@@ -107,7 +107,7 @@ func (w *World) compareGroup(group []*Gateway) error {
 
 // checkComplete returns an error if g has a path to a gateway of the group, but gets no answer from that gateway or
 // lacks a route to one of its prefixes. announced has the routes of each gateway, by index.
-func (w *World) checkComplete(g *Gateway, group []*Gateway, announced [][]overlay.Route) error {
+func (w *World) checkComplete(g *Gateway, group []*Gateway, announced [][]core.Route) error {
 	routes := make(map[netip.Prefix]string) // the site to which g routes each prefix
 	for _, r := range g.inside.Desired().Routes {
 		routes[r.Prefix] = r.Site

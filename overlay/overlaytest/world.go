@@ -11,7 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 )
 
@@ -46,7 +46,7 @@ type WorldOptions struct {
 	Quiet bool
 	// Configure changes the configuration of a gateway before each start; nil
 	// changes nothing.
-	Configure func(g *Gateway, c *overlay.Config)
+	Configure func(g *Gateway, c *core.Config)
 	// LookupHost is the DNS resolver of each gateway, also during its join; nil means the resolver of this machine.
 	LookupHost func(ctx context.Context, g *Gateway, host string) ([]netip.Addr, error)
 	// Bound is how long views of connected gateways may differ after the last
@@ -121,8 +121,8 @@ func NewWorld(t testing.TB, o WorldOptions) *World {
 		go w.traffic.run() // World.wait stops this goroutine
 	}
 	first := w.gateways[0]
-	request := overlay.InitRequest{Mesh: "world", Site: first.Site, Gateway: first.Name, Prefixes: first.Prefixes}
-	if _, err := overlay.Init(first.disk.open(), request); err != nil {
+	request := core.InitRequest{Mesh: "world", Site: first.Site, Gateway: first.Name, Prefixes: first.Prefixes}
+	if _, err := core.Init(first.disk.open(), request); err != nil {
 		t.Fatalf("found the world: %v", err)
 	}
 	first.mustStart()
@@ -350,22 +350,22 @@ const enrolTimeout = time.Minute
 
 // enrol joins g by a ticket of the first gateway.
 func (w *World) enrol(g *Gateway) error {
-	request := overlay.TicketRequest{Site: g.Site, Gateway: g.Name, Prefixes: g.Prefixes, Relay: slices.Contains(w.options.Relays, g.Index)}
+	request := core.TicketRequest{Site: g.Site, Gateway: g.Name, Prefixes: g.Prefixes, Relay: slices.Contains(w.options.Relays, g.Index)}
 	ticket, err := w.gateways[0].mesh.Ticket(request)
 	if err != nil {
 		return fmt.Errorf("ticket for %s: %w", g.Name, err)
 	}
 	ctx, cancel := context.WithTimeout(w.t.Context(), enrolTimeout)
 	defer cancel()
-	options := overlay.JoinOptions{ListenPacket: g.host.ListenPacket, Now: g.now, LookupHost: w.lookupFor(g)}
-	_, err = overlay.Join(ctx, g.disk.open(), ticket, options)
+	options := core.JoinOptions{ListenPacket: g.host.ListenPacket, Now: g.now, LookupHost: w.lookupFor(g)}
+	_, err = core.Join(ctx, g.disk.open(), ticket, options)
 	if err != nil {
 		return fmt.Errorf("join %s: %w", g.Name, err)
 	}
 	return nil
 }
 
-// lookupFor returns the value of overlay.Config.LookupHost for a gateway.
+// lookupFor returns the value of core.Config.LookupHost for a gateway.
 func (w *World) lookupFor(g *Gateway) func(context.Context, string) ([]netip.Addr, error) {
 	if w.options.LookupHost == nil {
 		return nil

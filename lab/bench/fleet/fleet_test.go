@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/lab/generated"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 	"github.com/planetmesh/planetmesh/overlay/meshnet"
 )
 
@@ -87,8 +87,8 @@ func measure(t *testing.T, servers, clients []host) (r result) {
 		}
 	}()
 	f.startGateways(servers[:gateways])
-	web := f.ticket(overlay.TicketRequest{Site: "web", Uses: overlay.UnlimitedUses, Ephemeral: true})
-	app := f.ticket(overlay.TicketRequest{Site: "app", Uses: overlay.UnlimitedUses, Leaf: true})
+	web := f.ticket(core.TicketRequest{Site: "web", Uses: core.UnlimitedUses, Ephemeral: true})
+	app := f.ticket(core.TicketRequest{Site: "app", Uses: core.UnlimitedUses, Leaf: true})
 	for _, h := range servers[gateways:] {
 		f.startReplica(h, web)
 	}
@@ -119,7 +119,7 @@ func measure(t *testing.T, servers, clients []host) (r result) {
 	return r
 }
 
-func (f *fleet) ticket(req overlay.TicketRequest) string {
+func (f *fleet) ticket(req core.TicketRequest) string {
 	ticket, err := f.gateways[0].Mesh().Ticket(req)
 	check(f.t, err)
 	return ticket.Text()
@@ -130,9 +130,9 @@ func (f *fleet) startGateways(hosts []host) {
 		m, site := new(member), fmt.Sprint("site", i)
 		var err error
 		if i == 0 {
-			m.Gateway, _, err = meshnet.Found(f.t.Context(), m.config(h, overlay.DefaultPort, ""), overlay.InitRequest{Mesh: "lab", Site: site})
+			m.Gateway, _, err = meshnet.Found(f.t.Context(), m.config(h, core.DefaultPort, ""), core.InitRequest{Mesh: "lab", Site: site})
 		} else {
-			m.Gateway, err = meshnet.Start(f.t.Context(), m.config(h, overlay.DefaultPort, f.ticket(overlay.TicketRequest{Site: site, Relay: true})))
+			m.Gateway, err = meshnet.Start(f.t.Context(), m.config(h, core.DefaultPort, f.ticket(core.TicketRequest{Site: site, Relay: true})))
 		}
 		check(f.t, err)
 		f.gateways = append(f.gateways, m)

@@ -13,7 +13,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 	"github.com/planetmesh/planetmesh/overlay/meshnet"
 )
 
@@ -57,8 +57,8 @@ func (s socket) WriteTo(b []byte, to net.Addr) (int, error) {
 }
 
 func (m *member) config(h host, port int, ticket string) meshnet.Config {
-	return meshnet.Config{Ticket: ticket, Overlay: overlay.Config{
-		Store:      new(overlay.MemStore),
+	return meshnet.Config{Ticket: ticket, Overlay: core.Config{
+		Store:      new(core.MemStore),
 		Port:       uint16(port),
 		LocalAddrs: func() []netip.Addr { return []netip.Addr{h.addr} },
 		ListenPacket: func(ctx context.Context, port uint16) (net.PacketConn, error) {

@@ -8,7 +8,7 @@ import (
 	"slices"
 
 	"github.com/planetmesh/planetmesh/lab/demo/harness"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 type step struct {
@@ -63,12 +63,12 @@ func (c *consortium) ticket(name, host, command string) action {
 }
 
 // sees waits until some machines have a gateway in a state.
-func (c *consortium) sees(gateway string, state overlay.PeerState, hosts ...string) action {
+func (c *consortium) sees(gateway string, state core.PeerState, hosts ...string) action {
 	return func(ctx context.Context) error {
 		return await(ctx, func() error {
 			for _, host := range hosts {
 				s, err := c.Status(ctx, host)
-				if !slices.ContainsFunc(s.Peers, func(p overlay.PeerStatus) bool { return p.Gateway == gateway && p.State == state }) {
+				if !slices.ContainsFunc(s.Peers, func(p core.PeerStatus) bool { return p.Gateway == gateway && p.State == state }) {
 					return errors.Join(err, errors.New(host+" does not have "+gateway+" as "+string(state)))
 				}
 			}
@@ -147,7 +147,7 @@ func (c *consortium) failOver(ctx context.Context) error {
 	c.uni.sites["uni-lab"] = []string{uniLab, uniStandby}
 	drain := func(ctx context.Context) error { return await(ctx, func() error { return c.do(uniLab, "drain")(ctx) }) }
 	return harness.Steps(ctx, c.apply(c.uni, ""), c.join(uniStandby, uniStandby, ""), c.start(uniStandby, standby),
-		c.sees(uniStandby, overlay.PeerUp, ethMain, instMain, uniMain, uniLab), drain, c.shell("uni-lab", "ip route replace default via 10.20.2.2"))
+		c.sees(uniStandby, core.PeerUp, ethMain, instMain, uniMain, uniLab), drain, c.shell("uni-lab", "ip route replace default via 10.20.2.2"))
 }
 
 func (c *consortium) joinLaptop(ctx context.Context, host string) error {
@@ -159,7 +159,7 @@ func (c *consortium) joinLaptop(ctx context.Context, host string) error {
 		return err
 	}
 	c.endpoints = append(c.endpoints, &endpoint{host: host, site: "uni-laptops", organisation: c.uni, address: s.Self.Granted[0].Addr()})
-	return c.sees(s.Self.Gateway, overlay.PeerUp, uniStandby)(ctx)
+	return c.sees(s.Self.Gateway, core.PeerUp, uniStandby)(ctx)
 }
 
 func (c *consortium) addLaptop(ctx context.Context) error {
@@ -170,12 +170,12 @@ func (c *consortium) addLaptop(ctx context.Context) error {
 
 func (c *consortium) stealLaptop(ctx context.Context) error {
 	c.endpoints[len(c.endpoints)-1].revoked = true
-	ticket, err := overlay.ParseTicket(c.tickets["uni-laptops"])
+	ticket, err := core.ParseTicket(c.tickets["uni-laptops"])
 	if err != nil {
 		return err
 	}
 	return harness.Steps(ctx, c.do(uniLab, "remove uni-laptops-1 --stolen --yes"), c.do(uniLab, "tickets cancel "+ticket.ID()), c.apply(c.uni, ""),
-		c.sees("uni-laptops-1", overlay.PeerRevoked, ethMain, instMain, uniMain, uniStandby))
+		c.sees("uni-laptops-1", core.PeerRevoked, ethMain, instMain, uniMain, uniStandby))
 }
 
 func (c *consortium) addNextLaptop(ctx context.Context) error {
@@ -223,7 +223,7 @@ func (c *consortium) depart(ctx context.Context) error {
 		return cmd.Run()
 	}
 	return harness.Steps(ctx, c.stop(uniMain), c.shell(uniMain, "cp -a state backup"), c.start(uniMain, ""),
-		c.sees(uniMain, overlay.PeerUp, ethMain, instMain, uniLab, uniStandby, nextLaptop),
+		c.sees(uniMain, core.PeerUp, ethMain, instMain, uniLab, uniStandby, nextLaptop),
 		refused(c.apply(c.uni, ""), "add --yes"), c.apply(c.uni, "--yes"),
 		c.says(ethMain, "events", "is revoked by key"), c.says(uniLab, "health", "removed"), c.stop(uniLab),
 		unpack, c.start(laptop, "device: none\n"), c.says(laptop, "health", "removed"), c.stop(laptop),

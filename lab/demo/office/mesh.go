@@ -11,7 +11,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/lab/meshlab"
 	"github.com/planetmesh/planetmesh/lab/netlab"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // gateway has the settings of docs/keepalived.md, docs/exit-nodes.md and docs/dns.md.
@@ -103,7 +103,7 @@ func prioritise(process *netlab.Process) error {
 // awaitActive waits until both branches route to one gateway of the pair and have the other gateway as the standby,
 // and until only the active gateway has the virtual address.
 func (o *office) awaitActive(ctx context.Context, active string) error {
-	viaActive := func(r overlay.RouteStatus) bool {
+	viaActive := func(r core.RouteStatus) bool {
 		return r.Prefix == netip.MustParsePrefix(headOfficeLAN) && r.Gateway == active && len(r.Standby) == 1
 	}
 	return await(ctx, func() error {

@@ -14,7 +14,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/lab/demo/harness"
 	"github.com/planetmesh/planetmesh/lab/netlab"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // prepareRouter gives podman private directories, and sets what VyOS sets at boot: forwarding, a setgid /config, and
@@ -138,7 +138,7 @@ func (v *vyosRouter) warnings(ctx context.Context) ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
-	var status overlay.Status
+	var status core.Status
 	err = json.Unmarshal([]byte(text), &status)
 	return status.Warnings, err
 }

@@ -17,7 +17,7 @@ import (
 	"github.com/planetmesh/planetmesh/lab/demo/harness"
 	"github.com/planetmesh/planetmesh/lab/meshlab"
 	"github.com/planetmesh/planetmesh/lab/netlab"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 const short = "certificateLifetime: 2m\n"
@@ -110,8 +110,8 @@ func (d *demo) awaitAttacker(ctx context.Context, in bool, gateways ...string) e
 	return meshlab.Await(ctx, func() error {
 		for _, host := range gateways {
 			s, err := d.Status(ctx, host)
-			up := slices.ContainsFunc(s.Peers, func(p overlay.PeerStatus) bool {
-				return p.State == overlay.PeerUp && p.Path.Addr() == d.World().Host("gw-attacker").Addr()
+			up := slices.ContainsFunc(s.Peers, func(p core.PeerStatus) bool {
+				return p.State == core.PeerUp && p.Path.Addr() == d.World().Host("gw-attacker").Addr()
 			})
 			routes := routesToLagos(s)
 			if err != nil || up != in || routes != in {
@@ -122,8 +122,8 @@ func (d *demo) awaitAttacker(ctx context.Context, in bool, gateways ...string) e
 	})
 }
 
-func routesToLagos(s overlay.Status) bool {
-	return slices.ContainsFunc(s.Routes, func(r overlay.RouteStatus) bool { return r.Site == "lagos" })
+func routesToLagos(s core.Status) bool {
+	return slices.ContainsFunc(s.Routes, func(r core.RouteStatus) bool { return r.Site == "lagos" })
 }
 
 func (d *demo) lockOut(ctx context.Context) error {

@@ -239,7 +239,7 @@ func TestEachRuleRefusesAnImport(t *testing.T) {
 		{"overlay/mesh.go", module + "/overlay/internal/model/engine", false},
 		{"overlay/mesh.go", module + "/internal/version", false},
 		{"overlay/ticket.go", module + "/internal/text/plaintext", false},
-		{"overlay/mesh.go", module + "/overlay/openvpn", true},
+		{"overlay/core/mesh.go", module + "/overlay/openvpn", true},
 		{"overlay/mesh.go", "flag", true},
 		{"overlay/mesh.go", "github.com/gaissmai/bart", true},
 		{"overlay/mesh.go", "go.yaml.in/yaml/v3", true},

@@ -66,8 +66,8 @@ var rules = []rule{
 	},
 	{
 		name:  "the library's packages do not import its public packages: overlay wires them together",
-		scope: []string{"overlay/..."}, except: append([]string{"overlay/meshnet"}, testSupport...), local: true,
-		deny: []string{"overlay", "overlay/meshnet", "overlay/openvpn", "overlay/wireguard"},
+		scope: []string{"overlay/..."}, except: append([]string{"overlay", "overlay/meshnet"}, testSupport...), local: true,
+		deny: []string{"overlay", "overlay/core", "overlay/meshnet", "overlay/openvpn", "overlay/wireguard"},
 	},
 	{
 		name:  "meshnet uses only the public API of overlay",

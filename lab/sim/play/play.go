@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/lab/sim/schedule"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 	"github.com/planetmesh/planetmesh/overlay/overlaytest"
 )
 
@@ -72,7 +72,7 @@ func Run(t testing.TB, s schedule.Schedule, log func(gateway string) *slog.Logge
 		NAT:     overlaytest.NATOptions{Symmetric: s.NAT == "symmetric", Open: s.NAT == "open"},
 		Network: overlaytest.Options{Link: link(s.Link), Seed: s.Seed},
 		Carrier: overlaytest.Carrier(s.Carrier), Seed: s.Seed,
-		Configure: func(g *overlaytest.Gateway, c *overlay.Config) {
+		Configure: func(g *overlaytest.Gateway, c *core.Config) {
 			if log != nil {
 				c.Logger = log(g.Name)
 			}
@@ -363,7 +363,7 @@ func (p *player) restart(i int, how string) {
 // withdraw makes gateways announce nothing for a while.
 func (p *player) withdraw(e schedule.Event) {
 	for _, i := range e.Who {
-		if err := p.w.Gateway(i).SetRoutes([]overlay.Route{}); err != nil {
+		if err := p.w.Gateway(i).SetRoutes([]core.Route{}); err != nil {
 			p.broken(err.Error())
 		}
 		p.at(e.At+e.For, func() {

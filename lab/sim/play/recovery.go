@@ -14,7 +14,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/system/sleep"
 	"github.com/planetmesh/planetmesh/lab/sim/history"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 	"github.com/planetmesh/planetmesh/overlay/overlaytest"
 )
 
@@ -85,7 +85,7 @@ func (r *recovery) worldOptions(log func(gateway string) *slog.Logger) overlayte
 		Gateways: len(h.Sites), Behind: make(map[int][]overlaytest.NATOptions), Seed: h.Seed,
 		Network: overlaytest.Options{Link: overlaytest.Link{Delay: 20 * time.Millisecond}, Seed: h.Seed},
 		Carrier: overlaytest.WireGuard, Quiet: true, LookupHost: r.lookUp,
-		Configure: func(g *overlaytest.Gateway, c *overlay.Config) {
+		Configure: func(g *overlaytest.Gateway, c *core.Config) {
 			configure(h, g, c)
 			c.Logger = log(g.Name)
 		},
@@ -99,11 +99,11 @@ func (r *recovery) worldOptions(log func(gateway string) *slog.Logger) overlayte
 	return o
 }
 
-func configure(h history.History, g *overlaytest.Gateway, c *overlay.Config) {
+func configure(h history.History, g *overlaytest.Gateway, c *core.Config) {
 	s := h.Sites[g.Index]
 	c.Metered = s.Metered
 	for site, other := range h.Sites {
-		name := fmt.Sprintf("%s:%d", hostName(site), overlay.DefaultPort)
+		name := fmt.Sprintf("%s:%d", hostName(site), core.DefaultPort)
 		switch {
 		case other.Seeded && site != g.Index:
 			c.SeedNames = append(c.SeedNames, name)
@@ -253,7 +253,7 @@ func (r *recovery) checkStatus(now int) {
 		for _, peer := range r.world.Gateways() {
 			out, in := [2]int{g.Index, peer.Index}, [2]int{peer.Index, g.Index}
 			silent := now - min(r.lastPassed[out], r.lastPassed[in])
-			isUp := func(p overlay.PeerStatus) bool { return p.Gateway == peer.Name && p.State == overlay.PeerUp }
+			isUp := func(p core.PeerStatus) bool { return p.Gateway == peer.Name && p.State == core.PeerUp }
 			if peer == g || silent < detectWithin || !slices.ContainsFunc(status().Peers, isUp) {
 				r.upReadings[out] = 0
 				continue

@@ -20,7 +20,7 @@ import (
 	"github.com/planetmesh/planetmesh/lab/meshlab"
 	"github.com/planetmesh/planetmesh/lab/netlab"
 	"github.com/planetmesh/planetmesh/lab/sim/figures"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // firstSite is the number of the first gateway's site; the next ones follow.
@@ -247,8 +247,8 @@ func (f *field) differ(ctx context.Context) error {
 }
 
 // status asks the gateway over its control socket.
-func (g *gateway) status(ctx context.Context) (overlay.Status, error) {
-	var s overlay.Status
+func (g *gateway) status(ctx context.Context) (core.Status, error) {
+	var s core.Status
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
 	r, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://meshd/v1/status", nil)

@@ -10,23 +10,23 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // statuses are those of n gateways that agree.
-func statuses(n int) []overlay.Status {
-	out := make([]overlay.Status, n)
+func statuses(n int) []core.Status {
+	out := make([]core.Status, n)
 	for i := range out {
 		s := &out[i]
 		for j := range n {
 			name := string(rune('a' + j))
 			p := netip.PrefixFrom(netip.AddrFrom4([4]byte{10, byte(j)}), 16)
-			s.Routes = append(s.Routes, overlay.RouteStatus{Prefix: p, Gateway: name, Local: i == j})
+			s.Routes = append(s.Routes, core.RouteStatus{Prefix: p, Gateway: name, Local: i == j})
 			if i == j {
-				s.Self = overlay.SelfStatus{Gateway: name, Sequence: uint64(j), Routes: []overlay.Route{{Prefix: p}}}
+				s.Self = core.SelfStatus{Gateway: name, Sequence: uint64(j), Routes: []core.Route{{Prefix: p}}}
 				continue
 			}
-			s.Peers = append(s.Peers, overlay.PeerStatus{Gateway: name, Sequence: uint64(j), State: overlay.PeerUp})
+			s.Peers = append(s.Peers, core.PeerStatus{Gateway: name, Sequence: uint64(j), State: core.PeerUp})
 		}
 	}
 	return out
@@ -34,16 +34,16 @@ func statuses(n int) []overlay.Status {
 
 func TestViewsDifferByWhatMatters(t *testing.T) {
 	for name, c := range map[string]struct {
-		change func(s *overlay.Status) // of the last of three gateways
-		fault  string                  // in the error; empty: none
+		change func(s *core.Status) // of the last of three gateways
+		fault  string               // in the error; empty: none
 	}{
-		"nothing":           {func(*overlay.Status) {}, ""},
-		"another time":      {func(s *overlay.Status) { s.Peers[0].RTT = 5 }, ""},
-		"a peer is away":    {func(s *overlay.Status) { s.Peers[0].State = overlay.PeerUnreachable }, "sees 2 of 3"},
-		"an older record":   {func(s *overlay.Status) { s.Peers[1].Sequence = 0 }, "another view"},
-		"a missing route":   {func(s *overlay.Status) { s.Routes = s.Routes[1:] }, "another view"},
-		"a foreign owner":   {func(s *overlay.Status) { s.Routes[0].Gateway = "b" }, "another view"},
-		"nothing of itself": {func(s *overlay.Status) { s.Self.Routes = nil }, "another view"},
+		"nothing":           {func(*core.Status) {}, ""},
+		"another time":      {func(s *core.Status) { s.Peers[0].RTT = 5 }, ""},
+		"a peer is away":    {func(s *core.Status) { s.Peers[0].State = core.PeerUnreachable }, "sees 2 of 3"},
+		"an older record":   {func(s *core.Status) { s.Peers[1].Sequence = 0 }, "another view"},
+		"a missing route":   {func(s *core.Status) { s.Routes = s.Routes[1:] }, "another view"},
+		"a foreign owner":   {func(s *core.Status) { s.Routes[0].Gateway = "b" }, "another view"},
+		"nothing of itself": {func(s *core.Status) { s.Self.Routes = nil }, "another view"},
 	} {
 		all := statuses(3)
 		c.change(&all[2])

@@ -8,12 +8,12 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // view is what a gateway says about all that it reaches, itself included: for each the
 // sequence number of its record and its prefixes, in order.
-func view(s overlay.Status) []string {
+func view(s core.Status) []string {
 	var own []netip.Prefix
 	for _, r := range s.Self.Routes {
 		own = append(own, r.Prefix)
@@ -24,7 +24,7 @@ func view(s overlay.Status) []string {
 	}
 	lines := []string{viewLine(s.Self.Gateway, s.Self.Sequence, own)}
 	for _, p := range s.Peers {
-		if p.State == overlay.PeerUp {
+		if p.State == core.PeerUp {
 			lines = append(lines, viewLine(p.Gateway, p.Sequence, routes[p.Gateway]))
 		}
 	}

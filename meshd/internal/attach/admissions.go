@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 	"github.com/planetmesh/planetmesh/overlay/wireguard"
 )
 
@@ -32,9 +32,9 @@ func (s Status) Refused() bool {
 	return s.LastError == errRevoked.Error() || strings.HasPrefix(s.LastError, accessEnded)
 }
 
-// Trust is the part of overlay.Trust that Admissions need.
+// Trust is the part of core.Trust that Admissions need.
 type Trust interface {
-	Audit(kind overlay.EventKind, name, text string)
+	Audit(kind core.EventKind, name, text string)
 	SetPeerKeyRevoked(key [32]byte, revoked bool)
 	PeerKeyRevoked(key [32]byte) bool
 }
@@ -56,7 +56,7 @@ type admission struct {
 //
 // Admissions are safe for concurrent use, with one Update at a time.
 type Admissions struct {
-	store overlay.Store
+	store core.Store
 	trust Trust
 	now   func() time.Time
 	poll  *time.Ticker // runs while there are WireGuard peers
@@ -69,7 +69,7 @@ type Admissions struct {
 
 // LoadAdmissions reads the admissions of the last run. The result is usable even with an error. The first Update then
 // treats all attachments as new.
-func LoadAdmissions(store overlay.Store, trust Trust, now func() time.Time) (*Admissions, error) {
+func LoadAdmissions(store core.Store, trust Trust, now func() time.Time) (*Admissions, error) {
 	a := &Admissions{store: store, trust: trust, now: now, poll: time.NewTicker(admissionsInterval)}
 	data, err := store.Load(fileAdmissions)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -77,7 +77,7 @@ func LoadAdmissions(store overlay.Store, trust Trust, now func() time.Time) (*Ad
 	}
 	if err == nil && json.Unmarshal(data, &a.known) != nil {
 		a.known = nil
-		err = fmt.Errorf("%s: %w", fileAdmissions, overlay.ErrStateCorrupt)
+		err = fmt.Errorf("%s: %w", fileAdmissions, core.ErrStateCorrupt)
 	}
 	return a, err
 }
@@ -203,18 +203,18 @@ func (a *Admissions) setRevoked(some, others map[string]admission, revoked bool)
 func (a *Admissions) audit(known, next map[string]admission) {
 	for _, name := range slices.Sorted(maps.Keys(known)) {
 		if _, stays := next[name]; !stays {
-			a.trust.Audit(overlay.EventAttached, name, "removed: "+known[name].Terms)
+			a.trust.Audit(core.EventAttached, name, "removed: "+known[name].Terms)
 		}
 	}
 	for _, name := range slices.Sorted(maps.Keys(next)) {
 		switch entry := next[name]; {
 		case entry == known[name]: // unchanged
 		case entry.Refusal != "":
-			a.trust.Audit(overlay.EventAttached, name, "refused, because "+entry.Refusal+": "+entry.Terms)
+			a.trust.Audit(core.EventAttached, name, "refused, because "+entry.Refusal+": "+entry.Terms)
 		case known[name] != admission{}:
-			a.trust.Audit(overlay.EventAttached, name, "changed: "+entry.Terms)
+			a.trust.Audit(core.EventAttached, name, "changed: "+entry.Terms)
 		default:
-			a.trust.Audit(overlay.EventAttached, name, "added: "+entry.Terms)
+			a.trust.Audit(core.EventAttached, name, "added: "+entry.Terms)
 		}
 	}
 }

@@ -43,7 +43,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 	"github.com/planetmesh/planetmesh/meshd/internal/routeset"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
 
@@ -74,25 +74,25 @@ type Set struct {
 	ready    bool     // Apply has succeeded at least once
 	want     Desired  // the state that the links were last started for
 	applied  struct { // what was last applied to the mesh
-		routes      []overlay.Route
-		attachments []overlay.Attachment
+		routes      []core.Route
+		attachments []core.Attachment
 		prefixes    []netip.Prefix
-		lan         []overlay.LANRoute
+		lan         []core.LANRoute
 	}
 }
 
-// Mesh is the part of *overlay.Mesh that a Set needs.
+// Mesh is the part of *core.Mesh that a Set needs.
 type Mesh interface {
-	Self() overlay.SelfStatus
+	Self() core.SelfStatus
 	KnownPrefixes() []netip.Prefix
 	AttachedElsewhere() map[netip.Prefix]bool
-	SetRoutes(ctx context.Context, routes []overlay.Route) error
-	SetAttachments(list []overlay.Attachment) error
+	SetRoutes(ctx context.Context, routes []core.Route) error
+	SetAttachments(list []core.Attachment) error
 	SetAttachedPrefixes(prefixes []netip.Prefix) error
-	SetLANRoutes(routes []overlay.LANRoute) error
+	SetLANRoutes(routes []core.LANRoute) error
 }
 
-var _ Mesh = (*overlay.Mesh)(nil)
+var _ Mesh = (*core.Mesh)(nil)
 
 // Config is what New needs. All fields are required unless they say otherwise.
 type Config struct {
@@ -101,23 +101,23 @@ type Config struct {
 	// would drop the packets as replays after a quick restart of this gateway, or after its clock was set back.
 	Dir string
 	// Store keeps the generated keys for plain WireGuard peers, and the last address of each attachment.
-	Store overlay.Store
+	Store core.Store
 	// Device makes the interface of a router; nil means openvpn.OpenTUN.
 	Device func(name string, mtu int) (openvpn.Device, error)
 	// PeerDevice makes the interface of WireGuard peers; nil means a TUN interface of the kernel.
 	PeerDevice func(name string, mtu int) tun.Device
 	// Refusal says why a WireGuard peer, with its keys, has no access now. Apply leaves such a peer out. It may be nil.
 	Refusal func(conf.WireGuard) error
-	// Shape is overlay.Mesh.Shape, which puts a tunnel under the gateway's upload limit; nil means no shaping.
-	Shape func(overlay.ReadFunc) overlay.ReadFunc
-	// Unfiltered is overlay.Mesh.Unfiltered, which reports whether the ACL allows all traffic between two attached
+	// Shape is core.Mesh.Shape, which puts a tunnel under the gateway's upload limit; nil means no shaping.
+	Shape func(core.ReadFunc) core.ReadFunc
+	// Unfiltered is core.Mesh.Unfiltered, which reports whether the ACL allows all traffic between two attached
 	// addresses; nil means that there is no ACL.
 	Unfiltered func(a, b netip.Addr) bool
-	// AwaitCertificates is overlay.Mesh.AwaitCertificates, which waits until the ACL applies to the addresses of the
+	// AwaitCertificates is core.Mesh.AwaitCertificates, which waits until the ACL applies to the addresses of the
 	// clients' certificates; nil means that there is no ACL.
 	AwaitCertificates func(context.Context) (named bool, _ error)
 	// Audit records the events of the clients of OpenVPN servers; only servers need it.
-	Audit func(kind overlay.EventKind, name, text string)
+	Audit func(kind core.EventKind, name, text string)
 	// Logger receives the log; nil discards it.
 	Logger *slog.Logger
 }
@@ -126,7 +126,7 @@ type Config struct {
 type Desired struct {
 	// Announce are the routes that this gateway announces regardless of the state of its attachments. Nil means all
 	// granted prefixes, except those that overlap the prefixes of an attachment.
-	Announce []overlay.Route
+	Announce []core.Route
 	// OpenVPN are the routers and servers, as conf.Load has read them.
 	OpenVPN []conf.OpenVPN
 	// WireGuard are the plain WireGuard peers, as conf.Load has read them.
@@ -161,7 +161,7 @@ func New(cfg Config) *Set {
 type Error struct {
 	List string // the list of the configuration that has the attachment: openvpn or wireguard
 	Name string // the name of the attachment
-	Err  error  // such as an *overlay.GrantError, or an error of a socket
+	Err  error  // such as an *core.GrantError, or an error of a socket
 }
 
 // Error names the attachment.
@@ -173,14 +173,14 @@ func (e *Error) Unwrap() error { return e.Err }
 // Apply reconciles the Set with want. It leaves unchanged attachments alone, and stops, starts or restarts the others.
 // After an error the previous state is in effect, but attachments that were to change may have been interrupted.
 //
-// An error of one attachment is an *Error. It wraps an *overlay.GrantError for a prefix that is not granted, or the
+// An error of one attachment is an *Error. It wraps an *core.GrantError for a prefix that is not granted, or the
 // reason why the interface or the socket cannot be opened. Other errors are those of the Mesh, such as of SetRoutes.
 // ctx limits only this call, not the life of the attachments.
 func (s *Set) Apply(ctx context.Context, want Desired) error {
 	s.changing <- struct{}{}
 	defer func() { <-s.changing }()
 	if s.closed {
-		return overlay.ErrClosed
+		return core.ErrClosed
 	}
 	granted := s.cfg.Mesh.Self().Granted
 	if err := want.check(granted); err != nil {
@@ -250,7 +250,7 @@ func (d Desired) check(granted []netip.Prefix) error {
 	for _, a := range d.attached() {
 		for _, p := range a.prefixes {
 			if !within(p, granted) {
-				return &Error{a.list, a.name, &overlay.GrantError{Prefix: p, Granted: granted}}
+				return &Error{a.list, a.name, &core.GrantError{Prefix: p, Granted: granted}}
 			}
 		}
 	}
@@ -289,8 +289,8 @@ func (s *Set) follow(ctx context.Context) {
 
 // collectAttachments returns the interfaces of the open links, each with the prefixes of its attachments that are up.
 // It also returns base extended by the routes to those prefixes.
-func (s *Set) collectAttachments(links []link, base []overlay.Route, granted []netip.Prefix) ([]overlay.Attachment, []overlay.Route) {
-	var list []overlay.Attachment
+func (s *Set) collectAttachments(links []link, base []core.Route, granted []netip.Prefix) ([]core.Attachment, []core.Route) {
+	var list []core.Attachment
 	routes := base
 	for _, l := range links {
 		a, behind, open := l.attachment()
@@ -302,13 +302,13 @@ func (s *Set) collectAttachments(links []link, base []overlay.Route, granted []n
 				s.log.Error("prefix of an attachment is no longer granted", "interface", a.Interface, "route", r.Prefix)
 				continue
 			}
-			hasPrefix := func(other overlay.Attachment) bool { return slices.Contains(other.Prefixes, r.Prefix) }
+			hasPrefix := func(other core.Attachment) bool { return slices.Contains(other.Prefixes, r.Prefix) }
 			if slices.ContainsFunc(list, hasPrefix) {
 				continue // a client is connected to two servers, and the first server keeps the prefix
 			}
 			a.Prefixes = append(a.Prefixes, r.Prefix)
 			// The address of a phone may lie in a network that is announced anyway.
-			announced := slices.ContainsFunc(routes, func(o overlay.Route) bool { return o.Prefix.Overlaps(r.Prefix) })
+			announced := slices.ContainsFunc(routes, func(o core.Route) bool { return o.Prefix.Overlaps(r.Prefix) })
 			if !announced {
 				routes = append(routes, r)
 			}
@@ -354,15 +354,15 @@ func (s *Set) announce(ctx context.Context, want Desired, links []link, granted 
 
 // BaseRoutes returns the routes that the gateway announces without any attachment and any route set. These are d.Announce
 // or, by default, the granted prefixes that are not behind an attachment. The result is never nil.
-func (d Desired) BaseRoutes(granted []netip.Prefix) []overlay.Route {
+func (d Desired) BaseRoutes(granted []netip.Prefix) []core.Route {
 	if d.Announce != nil {
-		return append([]overlay.Route{}, d.Announce...)
+		return append([]core.Route{}, d.Announce...)
 	}
-	routes := []overlay.Route{}
+	routes := []core.Route{}
 	for _, g := range granted {
 		behind := slices.ContainsFunc(d.attached(), func(a attached) bool { return a.takesFrom(g) })
 		if !behind {
-			routes = append(routes, overlay.Route{Prefix: g})
+			routes = append(routes, core.Route{Prefix: g})
 		}
 	}
 	return routes
@@ -403,7 +403,7 @@ func (s *Set) Close() error {
 		var noLinks []link // withdraws the prefixes of all attachments
 		err = s.announce(context.Background(), s.want, noLinks, s.cfg.Mesh.Self().Granted)
 	}
-	if errors.Is(err, overlay.ErrClosed) {
+	if errors.Is(err, core.ErrClosed) {
 		err = nil // the mesh ended by itself: there is nothing to withdraw from
 	}
 	var wg sync.WaitGroup

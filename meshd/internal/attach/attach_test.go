@@ -23,7 +23,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 	"github.com/planetmesh/planetmesh/meshd/internal/routeset"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
 
@@ -32,10 +32,10 @@ var equal = cmpopts.EquateComparable(netip.Addr{}, netip.AddrPort{}, netip.Prefi
 // fakeMesh grants 192.168.0.0/16 and 10.30.0.0/16 and remembers what it was told.
 type fakeMesh struct {
 	mu          sync.Mutex
-	routes      []overlay.Route
-	attachments []overlay.Attachment
+	routes      []core.Route
+	attachments []core.Attachment
 	calls       int
-	lan         []overlay.LANRoute
+	lan         []core.LANRoute
 	refuse      error
 	refuseLAN   error
 	changed     chan struct{}
@@ -45,16 +45,16 @@ func newFakeMesh() *fakeMesh { return &fakeMesh{changed: make(chan struct{}, 1)}
 
 var testGrants = []netip.Prefix{netip.MustParsePrefix("192.168.0.0/16"), netip.MustParsePrefix("10.30.0.0/16")}
 
-func (m *fakeMesh) Self() overlay.SelfStatus { return overlay.SelfStatus{Granted: testGrants} }
+func (m *fakeMesh) Self() core.SelfStatus { return core.SelfStatus{Granted: testGrants} }
 
 func (m *fakeMesh) KnownPrefixes() []netip.Prefix { return nil }
 
 func (m *fakeMesh) AttachedElsewhere() map[netip.Prefix]bool { return nil }
 
-func (m *fakeMesh) SetRoutes(_ context.Context, routes []overlay.Route) error {
+func (m *fakeMesh) SetRoutes(_ context.Context, routes []core.Route) error {
 	for _, r := range routes {
 		if !within(r.Prefix, testGrants) {
-			return &overlay.GrantError{Prefix: r.Prefix, Granted: testGrants}
+			return &core.GrantError{Prefix: r.Prefix, Granted: testGrants}
 		}
 	}
 	m.mu.Lock()
@@ -64,7 +64,7 @@ func (m *fakeMesh) SetRoutes(_ context.Context, routes []overlay.Route) error {
 	return nil
 }
 
-func (m *fakeMesh) SetAttachments(list []overlay.Attachment) error {
+func (m *fakeMesh) SetAttachments(list []core.Attachment) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.refuse != nil {
@@ -75,13 +75,13 @@ func (m *fakeMesh) SetAttachments(list []overlay.Attachment) error {
 	return nil
 }
 
-func (m *fakeMesh) attached() []overlay.Attachment {
+func (m *fakeMesh) attached() []core.Attachment {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.attachments
 }
 
-func (m *fakeMesh) route(i int) overlay.Route {
+func (m *fakeMesh) route(i int) core.Route {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.routes[i]
@@ -89,7 +89,7 @@ func (m *fakeMesh) route(i int) overlay.Route {
 
 func (m *fakeMesh) SetAttachedPrefixes([]netip.Prefix) error { return nil }
 
-func (m *fakeMesh) SetLANRoutes(routes []overlay.LANRoute) error {
+func (m *fakeMesh) SetLANRoutes(routes []core.LANRoute) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.refuseLAN != nil && len(routes) > 0 {
@@ -206,7 +206,7 @@ type world struct {
 
 func newWorld(t *testing.T) *world {
 	w := &world{mesh: newFakeMesh(), dir: t.TempDir()}
-	w.set = New(Config{Mesh: w.mesh, Dir: w.dir, Store: new(overlay.MemStore), Device: w.open, Logger: slog.New(slog.NewTextHandler(t.Output(), nil))})
+	w.set = New(Config{Mesh: w.mesh, Dir: w.dir, Store: new(core.MemStore), Device: w.open, Logger: slog.New(slog.NewTextHandler(t.Output(), nil))})
 	t.Cleanup(func() {
 		if err := w.set.Close(); err != nil {
 			t.Error(err)
@@ -306,7 +306,7 @@ func TestPrefixIsAnnouncedOnlyWhileTheRouterIsThere(t *testing.T) {
 	w := newWorld(t)
 	o := newEntry(t, "r30", "192.168.30.0/24", 1)
 	o.PingRestart = time.Second
-	lan := []overlay.Route{{Prefix: netip.MustParsePrefix("10.30.0.0/24")}}
+	lan := []core.Route{{Prefix: netip.MustParsePrefix("10.30.0.0/24")}}
 	w.mustApply(t, Desired{Announce: lan, OpenVPN: []conf.OpenVPN{o}})
 	if got := w.mesh.announced(); got != "10.30.0.0/24" {
 		t.Fatalf("announced %q before the router is there, want the LAN alone", got)
@@ -318,7 +318,7 @@ func TestPrefixIsAnnouncedOnlyWhileTheRouterIsThere(t *testing.T) {
 	up := func() bool { return w.mesh.announced() == "10.30.0.0/24 192.168.30.0/24" }
 	w.mesh.await(t, "router is there", up)
 	w.mesh.await(t, "route to the router", func() bool { return w.mesh.routed() == "ov-r30 192.168.30.0/24" })
-	want := []overlay.Attachment{{
+	want := []core.Attachment{{
 		Interface: "ov-r30", MTU: 1500, ClampMTU: 1492 - 48 - 32 - 40,
 		Local: []netip.Addr{o.Tunnel.Local}, Peers: []netip.Addr{o.Tunnel.Peer}, Prefixes: o.Prefixes,
 		PeerSources: map[netip.Addr]netip.Addr{o.Tunnel.Peer: netip.MustParseAddr("192.168.30.0")},
@@ -346,7 +346,7 @@ func TestPrefixIsAnnouncedOnlyWhileTheRouterIsThere(t *testing.T) {
 func TestChangedAttachmentRestartsAndOthersKeepTheirSession(t *testing.T) {
 	w := newWorld(t)
 	a, b, c := newEntry(t, "a", "192.168.1.0/24", 1), newEntry(t, "b", "192.168.2.0/24", 2), newEntry(t, "c", "192.168.3.0/24", 3)
-	none := []overlay.Route{}
+	none := []core.Route{}
 	w.mustApply(t, Desired{Announce: none, OpenVPN: []conf.OpenVPN{a, b, c}})
 	for _, o := range []conf.OpenVPN{a, b, c} {
 		newRouter(t, o)
@@ -383,8 +383,8 @@ func TestForeignPrefixChangesNothing(t *testing.T) {
 	w.mesh.await(t, "router", func() bool { return strings.Contains(w.mesh.announced(), "192.168.1.0/24") })
 	before, calls := w.mesh.announced(), w.mesh.calls
 	evil := newEntry(t, "evil", "172.16.0.0/24", 2)
-	err := w.set.Apply(t.Context(), Desired{Announce: []overlay.Route{}, OpenVPN: []conf.OpenVPN{evil}})
-	grant, ok := errors.AsType[*overlay.GrantError](err)
+	err := w.set.Apply(t.Context(), Desired{Announce: []core.Route{}, OpenVPN: []conf.OpenVPN{evil}})
+	grant, ok := errors.AsType[*core.GrantError](err)
 	if !ok || grant.Prefix != evil.Prefixes[0] || !strings.Contains(err.Error(), "openvpn evil: prefix 172.16.0.0/24 is not granted") {
 		t.Errorf("error %v, want one that names attachment and prefix", err)
 	}
@@ -392,8 +392,8 @@ func TestForeignPrefixChangesNothing(t *testing.T) {
 		t.Error("something changed")
 	}
 	// The other list is checked as well.
-	err = w.set.Apply(t.Context(), Desired{Announce: []overlay.Route{{Prefix: evil.Prefixes[0]}}, OpenVPN: []conf.OpenVPN{a}})
-	if _, ok := errors.AsType[*overlay.GrantError](err); !ok || w.mesh.announced() != before || w.device("ov-a").isClosed() {
+	err = w.set.Apply(t.Context(), Desired{Announce: []core.Route{{Prefix: evil.Prefixes[0]}}, OpenVPN: []conf.OpenVPN{a}})
+	if _, ok := errors.AsType[*core.GrantError](err); !ok || w.mesh.announced() != before || w.device("ov-a").isClosed() {
 		t.Errorf("announce of a foreign prefix: error %v, announced %q", err, w.mesh.announced())
 	}
 }
@@ -401,7 +401,7 @@ func TestForeignPrefixChangesNothing(t *testing.T) {
 func TestAttachmentThatCannotStartLeavesAllAsItWas(t *testing.T) {
 	w := newWorld(t)
 	a := newEntry(t, "a", "192.168.1.0/24", 1)
-	first := Desired{Announce: []overlay.Route{}, OpenVPN: []conf.OpenVPN{a}}
+	first := Desired{Announce: []core.Route{}, OpenVPN: []conf.OpenVPN{a}}
 	w.mustApply(t, first)
 	newRouter(t, a)
 	up := func() bool { return w.mesh.announced() == "192.168.1.0/24" }
@@ -437,7 +437,7 @@ func TestAttachmentThatCannotStartWithBestEffortIsTriedAgain(t *testing.T) {
 	}
 	defer taken.Close()
 	a.Listen = taken.LocalAddr().(*net.UDPAddr).AddrPort()
-	w.mustApply(t, Desired{Announce: []overlay.Route{}, OpenVPN: []conf.OpenVPN{a}, BestEffort: true})
+	w.mustApply(t, Desired{Announce: []core.Route{}, OpenVPN: []conf.OpenVPN{a}, BestEffort: true})
 	if s := w.status("a"); s.State != StateDown || !strings.Contains(s.LastError, "address already in use") {
 		t.Errorf("status %+v", s)
 	}
@@ -464,7 +464,7 @@ func TestSilentRouterIsContactedAfterARestart(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	a := newEntry(t, "a", "192.168.1.0/24", 1)
-	w.mustApply(t, Desired{Announce: []overlay.Route{}, OpenVPN: []conf.OpenVPN{a}})
+	w.mustApply(t, Desired{Announce: []core.Route{}, OpenVPN: []conf.OpenVPN{a}})
 	router, err := openvpn.Open(t.Context(), openvpn.Config{
 		Local: freePort(t), Remote: a.Listen.String(), Digest: a.Auth, Device: newFakeDevice("router"),
 		Static: &openvpn.Static{Key: a.Keys.Static, Cipher: a.Cipher}, Ping: 30 * time.Minute, PingRestart: -1,
@@ -553,7 +553,7 @@ func TestEndpointThatEndsByItselfStartsAgain(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	o := newEntry(t, "r30", "192.168.30.0/24", 1)
-	w.mustApply(t, Desired{Announce: []overlay.Route{}, OpenVPN: []conf.OpenVPN{o}})
+	w.mustApply(t, Desired{Announce: []core.Route{}, OpenVPN: []conf.OpenVPN{o}})
 	newRouter(t, o)
 	up := func() bool { return w.mesh.announced() == "192.168.30.0/24" }
 	w.mesh.await(t, "router", up)
@@ -582,7 +582,7 @@ func TestGrantThatARouterHasAPartOfIsNotAnnouncedByDefault(t *testing.T) {
 func TestCloseWithdrawsAndCleansUp(t *testing.T) {
 	w := newWorld(t)
 	o := newEntry(t, "r30", "192.168.30.0/24", 1)
-	w.mustApply(t, Desired{Announce: []overlay.Route{}, OpenVPN: []conf.OpenVPN{o}})
+	w.mustApply(t, Desired{Announce: []core.Route{}, OpenVPN: []conf.OpenVPN{o}})
 	newRouter(t, o)
 	w.mesh.await(t, "router", func() bool { return w.mesh.announced() == "192.168.30.0/24" })
 	if err := w.set.Close(); err != nil {
@@ -591,7 +591,7 @@ func TestCloseWithdrawsAndCleansUp(t *testing.T) {
 	if w.mesh.announced() != "" || w.mesh.routed() != "" || !w.device("ov-r30").isClosed() || len(w.set.Status()) != 0 {
 		t.Errorf("after Close: announced %q, attached %q, interface closed %v", w.mesh.announced(), w.mesh.routed(), w.device("ov-r30").isClosed())
 	}
-	if err := w.set.Apply(t.Context(), Desired{}); !errors.Is(err, overlay.ErrClosed) {
+	if err := w.set.Apply(t.Context(), Desired{}); !errors.Is(err, core.ErrClosed) {
 		t.Errorf("Apply after Close: %v, want ErrClosed", err)
 	}
 	if err := w.set.Close(); err != nil {
@@ -613,7 +613,7 @@ func TestStartTimesAreKeptInTheStateDirectory(t *testing.T) {
 	if err := openvpn.TimeFile(filepath.Join(w.dir, "openvpn-r30.time")).Save(ahead); err != nil {
 		t.Fatal(err)
 	}
-	w.mustApply(t, Desired{Announce: []overlay.Route{}, OpenVPN: []conf.OpenVPN{o}})
+	w.mustApply(t, Desired{Announce: []core.Route{}, OpenVPN: []conf.OpenVPN{o}})
 	newRouter(t, o)
 	w.mesh.await(t, "router", func() bool { return w.mesh.announced() == "192.168.30.0/24" })
 	if got, err := w.set.timeStore("r30").Load(); err != nil || got <= ahead {
@@ -646,7 +646,7 @@ func mustSet(t *testing.T, name, body string) routeset.Set {
 func TestRouteSetsAreMergedAndRolledBack(t *testing.T) {
 	w := newWorld(t)
 	entry := newEntry(t, "r30", "192.168.30.0/24", 1)
-	base := Desired{Announce: []overlay.Route{{Prefix: netip.MustParsePrefix("192.168.10.0/24"), Priority: 5}}, OpenVPN: []conf.OpenVPN{entry}}
+	base := Desired{Announce: []core.Route{{Prefix: netip.MustParsePrefix("192.168.10.0/24"), Priority: 5}}, OpenVPN: []conf.OpenVPN{entry}}
 	w.mustApply(t, base)
 	with := base
 	with.Sets = []routeset.Set{

@@ -2,15 +2,15 @@ package attach
 
 import (
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
 
 // shapedDevice is an interface whose packets pass the queues of the mesh before they enter the tunnel.
 type shapedDevice struct {
 	openvpn.Device
-	read overlay.ReadFunc // reads from Device, through Config.Shape if that is set; the offset is always 0
-	name string           // the name of the interface, as the kernel has chosen it
+	read core.ReadFunc // reads from Device, through Config.Shape if that is set; the offset is always 0
+	name string        // the name of the interface, as the kernel has chosen it
 }
 
 // openDevice makes the interface of an OpenVPN entry.

@@ -13,7 +13,7 @@ import (
 	"golang.zx2c4.com/wireguard/tun"
 
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 	"github.com/planetmesh/planetmesh/overlay/wireguard"
 )
 
@@ -179,11 +179,11 @@ func (h *hub) reconfigure(w spec) error {
 
 // attachment implements link. The interface gets the tunnel addresses of all peers, and the routes are the prefixes of
 // the peers that are up. It returns false while the hub has no endpoint.
-func (h *hub) attachment() (overlay.Attachment, []overlay.Route, bool) {
+func (h *hub) attachment() (core.Attachment, []core.Route, bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	first := &h.peers[0]
-	a := overlay.Attachment{Interface: first.Device(), MTU: first.Tunnel.MTU}
+	a := core.Attachment{Interface: first.Device(), MTU: first.Tunnel.MTU}
 	if h.endpoint == nil {
 		return a, nil, false
 	}
@@ -204,14 +204,14 @@ func (h *hub) attachment() (overlay.Attachment, []overlay.Route, bool) {
 			}
 		}
 	}
-	var routes []overlay.Route
+	var routes []core.Route
 	for _, s := range h.endpoint.Status().Peers {
 		i := slices.IndexFunc(h.peers, func(w conf.WireGuard) bool { return w.PublicKey == s.PublicKey })
 		if i < 0 || !s.Up {
 			continue
 		}
 		for _, p := range h.peers[i].Prefixes {
-			routes = append(routes, overlay.Route{Prefix: p, Priority: h.peers[i].Priority})
+			routes = append(routes, core.Route{Prefix: p, Priority: h.peers[i].Priority})
 		}
 	}
 	return a, routes, true

@@ -17,7 +17,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 	"github.com/planetmesh/planetmesh/overlay/wireguard"
 )
 
@@ -64,9 +64,9 @@ func (p *pipe) Events() <-chan tun.Event { return p.events }
 func (*pipe) BatchSize() int             { return 1 }
 
 // newPeerWorld is a set whose WireGuard interfaces are in memory.
-func newPeerWorld(t *testing.T) (*Set, *fakeMesh, *overlay.DirStore) {
+func newPeerWorld(t *testing.T) (*Set, *fakeMesh, *core.DirStore) {
 	t.Helper()
-	mesh, store := newFakeMesh(), overlay.OpenDir(t.TempDir())
+	mesh, store := newFakeMesh(), core.OpenDir(t.TempDir())
 	s := New(Config{Mesh: mesh, Dir: t.TempDir(), Store: store, Logger: slog.New(slog.DiscardHandler), PeerDevice: func(string, int) tun.Device { return newPipe() }})
 	t.Cleanup(func() {
 		if err := s.Close(); err != nil {
@@ -114,7 +114,7 @@ func TestWireGuardPeersAreAnnouncedWhileTheyAreThere(t *testing.T) {
 	}
 	r30, phone := entry("r30", "192.168.30.0/24"), entry("phone", "192.168.10.7/32")
 	r30.PublicKey = router.Public()
-	want := Desired{Announce: []overlay.Route{{Prefix: netip.MustParsePrefix("192.168.10.0/24")}}, WireGuard: []conf.WireGuard{r30, phone}}
+	want := Desired{Announce: []core.Route{{Prefix: netip.MustParsePrefix("192.168.10.0/24")}}, WireGuard: []conf.WireGuard{r30, phone}}
 	if err := s.Apply(t.Context(), want); err != nil {
 		t.Fatal(err)
 	}
@@ -213,7 +213,7 @@ func TestWireGuardPortThatIsInUseLeavesAllAsItWas(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer taken.Close()
-	good := Desired{Announce: []overlay.Route{}, WireGuard: []conf.WireGuard{entry("one", freeUDP(t), 1)}}
+	good := Desired{Announce: []core.Route{}, WireGuard: []conf.WireGuard{entry("one", freeUDP(t), 1)}}
 	if err := s.Apply(t.Context(), good); err != nil {
 		t.Fatal(err)
 	}
@@ -232,7 +232,7 @@ func TestRoutersAndPhonesGetTheirPacketsFromTheShaper(t *testing.T) {
 	var readers atomic.Int32
 	w := newWorld(t)
 	w.set.cfg.PeerDevice = func(string, int) tun.Device { return newPipe() }
-	w.set.cfg.Shape = func(read overlay.ReadFunc) overlay.ReadFunc {
+	w.set.cfg.Shape = func(read core.ReadFunc) core.ReadFunc {
 		var once sync.Once
 		return func(bufs [][]byte, sizes []int, offset int) (int, error) {
 			once.Do(func() { readers.Add(1) })

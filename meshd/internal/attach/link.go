@@ -7,14 +7,14 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // link is an interface of this host with one or more attachments behind it.
 type link interface {
 	// attachment returns the interface for Mesh.SetAttachments, without its Prefixes, and the routes of the attachments
 	// that are up. It returns false while the link has no interface.
-	attachment() (overlay.Attachment, []overlay.Route, bool)
+	attachment() (core.Attachment, []core.Route, bool)
 	// status returns the state of each attachment of the link.
 	status() []Status
 	// spec returns the configuration with which the link runs.

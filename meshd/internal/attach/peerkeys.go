@@ -8,13 +8,13 @@ import (
 	"strings"
 
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 	"github.com/planetmesh/planetmesh/overlay/wireguard"
 )
 
 // withKeys fills in the keys that the configuration omits: the private key of a port, and the
 // key pairs of peers whose configuration meshd generates.
-func withKeys(store overlay.Store, list []conf.WireGuard) ([]conf.WireGuard, error) {
+func withKeys(store core.Store, list []conf.WireGuard) ([]conf.WireGuard, error) {
 	out := slices.Clone(list)
 	for i := range out {
 		w := &out[i]
@@ -38,12 +38,12 @@ func withKeys(store overlay.Store, list []conf.WireGuard) ([]conf.WireGuard, err
 
 // PortKey returns this gateway's private key for a port whose configuration has no private key. The first call creates
 // and stores the key.
-func PortKey(store overlay.Store, port uint16) (wireguard.Secret, error) {
+func PortKey(store core.Store, port uint16) (wireguard.Secret, error) {
 	return loadOrCreateKey(store, fmt.Sprintf("wireguard-%d.key", port))
 }
 
 // PeerKey returns the private key of a peer whose configuration meshd generates. The first call creates and stores the key.
-func PeerKey(store overlay.Store, name string) (wireguard.Secret, error) {
+func PeerKey(store core.Store, name string) (wireguard.Secret, error) {
 	return loadOrCreateKey(store, peerKeyFile(name))
 }
 
@@ -51,7 +51,7 @@ const peerKeyPrefix = "wireguard-peer-"
 
 func peerKeyFile(name string) string { return peerKeyPrefix + name + ".key" }
 
-func loadOrCreateKey(store overlay.Store, file string) (wireguard.Secret, error) {
+func loadOrCreateKey(store core.Store, file string) (wireguard.Secret, error) {
 	b, err := store.Load(file)
 	if errors.Is(err, fs.ErrNotExist) {
 		key := wireguard.NewPrivateKey()
@@ -62,7 +62,7 @@ func loadOrCreateKey(store overlay.Store, file string) (wireguard.Secret, error)
 	}
 	key, err := wireguard.ParseSecret(strings.TrimSpace(string(b)))
 	if err != nil {
-		return key, fmt.Errorf("%s: %w: %w", file, err, overlay.ErrStateCorrupt)
+		return key, fmt.Errorf("%s: %w: %w", file, err, core.ErrStateCorrupt)
 	}
 	return key, nil
 }

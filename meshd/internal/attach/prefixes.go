@@ -4,7 +4,7 @@ import (
 	"net/netip"
 	"slices"
 
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // attached is the part of a configuration entry that all kinds of attachment have in common.
@@ -52,5 +52,5 @@ func (a attached) takesFrom(network netip.Prefix) bool {
 	if a.inPlace {
 		return within(network, a.prefixes) || within(network, a.routed)
 	}
-	return slices.ContainsFunc(a.prefixes, func(p netip.Prefix) bool { return overlay.TakesFrom(p, network) })
+	return slices.ContainsFunc(a.prefixes, func(p netip.Prefix) bool { return core.TakesFrom(p, network) })
 }

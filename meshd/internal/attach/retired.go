@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 	"github.com/planetmesh/planetmesh/overlay/wireguard"
 )
 
@@ -44,7 +44,7 @@ type Retired struct {
 // PeerKeys manages the generated keys of WireGuard peers. The caller holds the lock of Store, and makes one call at
 // a time.
 type PeerKeys struct {
-	Store overlay.Store
+	Store core.Store
 	Dir   string // the directory of Store, which Sync reads because a Store cannot list its files
 }
 
@@ -144,7 +144,7 @@ func (k PeerKeys) load() (map[string]retiredKey, error) {
 		return retired, err
 	}
 	if err := json.Unmarshal(b, &retired); err != nil || retired == nil { // the JSON value null makes the map nil
-		return retired, fmt.Errorf("%s: %w", fileRetired, overlay.ErrStateCorrupt)
+		return retired, fmt.Errorf("%s: %w", fileRetired, core.ErrStateCorrupt)
 	}
 	return retired, nil
 }

@@ -6,13 +6,13 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 	"github.com/planetmesh/planetmesh/overlay/wireguard"
 )
 
 func TestKeyGoesWithItsEntryAndCanBeRestoredForAWeek(t *testing.T) {
 	dir, now := t.TempDir(), time.Now()
-	k := PeerKeys{overlay.OpenDir(dir), dir}
+	k := PeerKeys{core.OpenDir(dir), dir}
 	load := func(names ...string) []Retired {
 		t.Helper()
 		var list []conf.WireGuard

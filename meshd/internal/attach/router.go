@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
 
@@ -157,17 +157,17 @@ func (r *router) reconfigure(spec) error { return nil } // a compatible spec of 
 
 // attachment implements link. The routes are the router's prefixes while the router is up. It returns false while there
 // is no endpoint.
-func (r *router) attachment() (overlay.Attachment, []overlay.Route, bool) {
-	var routes []overlay.Route
+func (r *router) attachment() (core.Attachment, []core.Route, bool) {
+	var routes []core.Route
 	if r.up() {
 		for _, p := range r.conf.Prefixes {
-			routes = append(routes, overlay.Route{Prefix: p, Priority: r.conf.Priority})
+			routes = append(routes, core.Route{Prefix: p, Priority: r.conf.Priority})
 		}
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	t := r.conf.Tunnel
-	return overlay.Attachment{
+	return core.Attachment{
 		Interface: r.conf.Device,
 		MTU:       t.MTU,
 		ClampMTU:  clampMTU(&r.conf),

@@ -14,7 +14,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 	"github.com/planetmesh/planetmesh/meshd/internal/serverconf"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
 
@@ -241,11 +241,11 @@ func (s *server) handleEvent(e openvpn.Event) {
 		text += ": " + e.Err.Error()
 	}
 	if e.Kind != openvpn.ClientRefused {
-		s.set.cfg.Audit(overlay.EventClient, s.name, text)
+		s.set.cfg.Audit(core.EventClient, s.name, text)
 		s.hasEvents.Store(true)
 		s.set.wake()
 	} else if s.refusals.take() {
-		s.set.cfg.Audit(overlay.EventClientRefused, s.name, text)
+		s.set.cfg.Audit(core.EventClientRefused, s.name, text)
 	}
 }
 
@@ -311,18 +311,18 @@ func withoutReloadable(o conf.OpenVPN) conf.OpenVPN {
 // Another gateway of the site may have the same pool. A server without clients then leaves the pool to that gateway.
 // A server with clients adds longer prefixes for its range, which is its part of the pool for dynamic addresses, and for
 // the fixed addresses of its clients. The longest match then leads each packet to the gateway that has the client.
-func (s *server) attachment() (overlay.Attachment, []overlay.Route, bool) {
+func (s *server) attachment() (core.Attachment, []core.Route, bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.endpoint == nil {
-		return overlay.Attachment{}, nil, false
+		return core.Attachment{}, nil, false
 	}
 	if s.conf.InPlace() {
 		a, routes := s.hostAttachmentLocked()
 		return a, routes, true
 	}
 	pool := s.conf.Server.Pool
-	a := overlay.Attachment{Interface: s.conf.Device, MTU: s.conf.Tunnel.MTU, ClampMTU: clampMTU(&s.conf), Local: pool.Local()}
+	a := core.Attachment{Interface: s.conf.Device, MTU: s.conf.Tunnel.MTU, ClampMTU: clampMTU(&s.conf), Local: pool.Local()}
 	clients := s.assignedLocked()
 	_, shared := s.set.cfg.Mesh.AttachedElsewhere()[pool.Subnet]
 	if shared && len(clients) == 0 {
@@ -345,9 +345,9 @@ func (s *server) attachment() (overlay.Attachment, []overlay.Route, bool) {
 			prefixes = append(prefixes, p)
 		}
 	}
-	var routes []overlay.Route
+	var routes []core.Route
 	for _, p := range prefixes {
-		routes = append(routes, overlay.Route{Prefix: p, Priority: s.conf.Priority})
+		routes = append(routes, core.Route{Prefix: p, Priority: s.conf.Priority})
 	}
 	return a, routes, true
 }
@@ -360,7 +360,7 @@ func (s *server) assignedLocked() []openvpn.ClientStatus {
 	return clients
 }
 
-// certificatesLocked returns overlay.Attachment.Certificates: the fixed and the leased addresses of each common name. It
+// certificatesLocked returns core.Attachment.Certificates: the fixed and the leased addresses of each common name. It
 // includes the clients that are not connected, so that the ACL applies to the first packet of a client that returns.
 func (s *server) certificatesLocked() map[string][]netip.Prefix {
 	out := make(map[string][]netip.Prefix)

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/meshd/internal/serverconf"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
 
@@ -93,20 +93,20 @@ func (s *server) writeFiles(file *serverconf.Server, endpoint *openvpn.Server) {
 // hostAttachmentLocked implements link.attachment for a server in place, whose packets the host routes. It returns the
 // interface, and a route for each configured prefix that is in use. A prefix is in use if it overlaps the pool or a route
 // of a connected client, or if it contains an address of the server.
-func (s *server) hostAttachmentLocked() (overlay.Attachment, []overlay.Route) {
+func (s *server) hostAttachmentLocked() (core.Attachment, []core.Route) {
 	file := s.conf.Server.File
 	clients := s.assignedLocked()
 	inUse := file.Pool.Subnets()
 	for _, c := range clients {
 		inUse = append(inUse, c.Routes...)
 	}
-	var routes []overlay.Route
+	var routes []core.Route
 	for _, p := range s.conf.Prefixes {
 		if slices.ContainsFunc(inUse, p.Overlaps) || slices.ContainsFunc(file.Local(), p.Contains) {
-			routes = append(routes, overlay.Route{Prefix: p, Priority: s.conf.Priority})
+			routes = append(routes, core.Route{Prefix: p, Priority: s.conf.Priority})
 		}
 	}
-	return overlay.Attachment{
+	return core.Attachment{
 		Interface: s.device, MTU: file.MTU, Local: file.Local(), HostTunnel: &file.Interface,
 		Certificates: s.hostCertificatesLocked(clients),
 	}, routes

@@ -9,13 +9,13 @@ import (
 	"net/netip"
 
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
 
 // leaseFile stores the dynamic addresses of a server's clients, in the format of OpenVPN's ifconfig-pool-persist.
 type leaseFile struct {
-	store overlay.Store
+	store core.Store
 	name  string
 	saved []byte // the content of the file, so that save can skip a write that changes nothing
 }

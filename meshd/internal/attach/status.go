@@ -8,7 +8,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/text/textfmt"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
 
@@ -59,7 +59,7 @@ type Status struct {
 	// Expires has the earliest expiry of each kind of certificate or CRL; see conf.CertificateHealth.Expires.
 	Expires map[string]time.Time `json:"expires,omitempty"`
 	// Findings are the warnings and notes about an OpenVPN entry. Their texts do not name that entry.
-	Findings []overlay.Finding `json:"findings,omitempty"`
+	Findings []core.Finding `json:"findings,omitempty"`
 	Counters
 }
 
@@ -71,7 +71,7 @@ func (s *Status) setCertificates(h conf.CertificateHealth) (fault string) {
 		s.Findings = append(s.Findings, certificateFinding(cause))
 	}
 	if h.Note != "" {
-		s.Findings = append(s.Findings, overlay.Finding{
+		s.Findings = append(s.Findings, core.Finding{
 			Check: checkCertificate, Note: true, Cause: h.Note,
 			Fix: "none is needed if the peers have that CA; otherwise add it to the file of the CA",
 		})
@@ -81,9 +81,9 @@ func (s *Status) setCertificates(h conf.CertificateHealth) (fault string) {
 
 const checkCertificate = "openvpn-certificate"
 
-func certificateFinding(cause string) overlay.Finding {
+func certificateFinding(cause string) core.Finding {
 	const fix = "renew it; a new certificate needs meshd reload, and a new CRL does not"
-	return overlay.Finding{Check: checkCertificate, Cause: cause, Fix: fix}
+	return core.Finding{Check: checkCertificate, Cause: cause, Fix: fix}
 }
 
 // Counters are the totals since the attachment was started. They count the packets inside the tunnel.

@@ -18,7 +18,7 @@ import (
 	"testing"
 
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // unpacked returns the files of the archive by name.
@@ -51,7 +51,7 @@ func unpacked(t testing.TB, r *Report, anonymise bool) map[string]string {
 func TestNoKindOfSecretGetsIntoTheArchive(t *testing.T) {
 	key := make([]byte, 32)
 	_, _ = rand.NewChaCha8([32]byte{1}).Read(key)
-	b64, hexed, recovery := base64.StdEncoding.EncodeToString(key), hex.EncodeToString(key), overlay.NewRecoverySecret().Reveal()
+	b64, hexed, recovery := base64.StdEncoding.EncodeToString(key), hex.EncodeToString(key), core.NewRecoverySecret().Reveal()
 	const password = "hunter2x"
 	for name, canary := range map[string]struct{ text, secret string }{
 		"ticket":              {"pm1-" + base64.RawURLEncoding.EncodeToString(bytes.Repeat(key, 4)), base64.RawURLEncoding.EncodeToString(key)[:16]},
@@ -117,10 +117,10 @@ func TestRefusedValueIsRedactedInTheErrorsThatQuoteIt(t *testing.T) {
 func TestPseudonymsAreTheSameInAllFiles(t *testing.T) {
 	const id = "a6108ce51c0123456789abcdef012345"
 	r := New()
-	r.AddJSON("status.json", overlay.Status{
-		Mesh: overlay.MeshStatus{Name: "acme"}, Self: overlay.SelfStatus{Gateway: "gw-zurich", Site: "zurich", ID: id, Organisation: "ethz", Port: 10},
-		Peers:    []overlay.PeerStatus{{Gateway: "edge.kyoto", Site: "10", Path: netip.MustParseAddrPort("[2001:db8::7]:17946")}},
-		Routes:   []overlay.RouteStatus{{Prefix: netip.MustParsePrefix("192.168.10.0/24"), Standby: []string{"edge.kyoto"}}},
+	r.AddJSON("status.json", core.Status{
+		Mesh: core.MeshStatus{Name: "acme"}, Self: core.SelfStatus{Gateway: "gw-zurich", Site: "zurich", ID: id, Organisation: "ethz", Port: 10},
+		Peers:    []core.PeerStatus{{Gateway: "edge.kyoto", Site: "10", Path: netip.MustParseAddrPort("[2001:db8::7]:17946")}},
+		Routes:   []core.RouteStatus{{Prefix: netip.MustParsePrefix("192.168.10.0/24"), Standby: []string{"edge.kyoto"}}},
 		Warnings: []string{"gateway edge.kyoto of site 10 is at 2001:db8::7: no answer from vpn.acme-corp.com:17946."},
 	}, nil)
 	r.AddText("log.txt", "2026-12-10T10:20:30Z peer=a6108ce51c site=10 gateway=gw-zurich 192.168.10.9 192.168.10.0/24 2001:db8::7 127.0.0.1 meshd.yaml", nil)
@@ -133,7 +133,7 @@ func TestPseudonymsAreTheSameInAllFiles(t *testing.T) {
 			}
 		}
 	}
-	var s overlay.Status
+	var s core.Status
 	if err := json.Unmarshal([]byte(files["status.json"]), &s); err != nil {
 		t.Fatal(err)
 	}

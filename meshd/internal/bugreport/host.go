@@ -15,7 +15,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 const (
@@ -84,7 +84,7 @@ func (r *Report) addSysctls() {
 }
 
 // addNetworkState adds the addresses, routes, neighbours and firewall rules, as the usual programs print them. If a
-// program is not installed, as in the container image, the text of overlay.DescribeHost replaces its output.
+// program is not installed, as in the container image, the text of core.DescribeHost replaces its output.
 func (r *Report) addNetworkState(ctx context.Context) {
 	type program struct{ file, command string }
 	programs := []program{
@@ -94,7 +94,7 @@ func (r *Report) addNetworkState(ctx context.Context) {
 	if tables, _ := os.ReadFile("/proc/net/ip_tables_names"); len(tables) > 0 { // the host uses legacy iptables
 		programs = append(programs, program{"iptables-legacy.txt", "iptables-legacy-save"})
 	}
-	describeHost := sync.OnceValues(overlay.DescribeHost)
+	describeHost := sync.OnceValues(core.DescribeHost)
 	for _, p := range programs {
 		words := strings.Fields(p.command)
 		text, err := output(ctx, words[0], words[1:]...)

@@ -16,7 +16,7 @@ import (
 	"github.com/planetmesh/planetmesh/lab/netlab/netlabtest"
 	"github.com/planetmesh/planetmesh/meshd/internal/attach"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
 
@@ -238,7 +238,7 @@ func TestRouterThatSpeaksOpenVPNIsInTheMesh(t *testing.T) {
 	w := newAttachWorld(t)
 	w.mustPing("at first")
 	first := w.status("gw30a")
-	if !routerUp(first) || len(first.Self.Routes) != 1 || first.Self.Routes[0] != (overlay.Route{Prefix: netip.MustParsePrefix("192.168.30.0/24"), Priority: 10}) {
+	if !routerUp(first) || len(first.Self.Routes) != 1 || first.Self.Routes[0] != (core.Route{Prefix: netip.MustParsePrefix("192.168.30.0/24"), Priority: 10}) {
 		t.Errorf("status of gw30a: attachments %+v, announced %v", first.Attachments, first.Self.Routes)
 	}
 	w.await("route by the gateway with the better priority", func(s ctl.Status) bool { return via(s) == first.Self.Gateway })

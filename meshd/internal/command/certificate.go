@@ -15,10 +15,10 @@ import (
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/internal/system/outfile"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
-// newCertificate is meshd certificate. Its subcommands pass a signing request (overlay.Paper) from a gateway to the offline
+// newCertificate is meshd certificate. Its subcommands pass a signing request (core.Paper) from a gateway to the offline
 // root CA and back. A request with a Key certifies that key as an issuing key. A request without a Key revokes an organisation.
 func newCertificate() *cobra.Command {
 	cmd := &cobra.Command{
@@ -43,7 +43,7 @@ func newCertificate() *cobra.Command {
 func newRequest() *cobra.Command {
 	var (
 		p      paths
-		req    overlay.PaperRequest
+		req    core.PaperRequest
 		ranges []string
 	)
 	cmd := &cobra.Command{
@@ -181,7 +181,7 @@ func newInstall() *cobra.Command {
 
 // checkInstall prepares meshd certificate install. With --site, this machine becomes the first gateway of a new organisation.
 // Otherwise the running gateway becomes an issuer, or distributes the revocation of another organisation.
-func checkInstall(cmd *cobra.Command, p *paths, request *overlay.Paper, first overlay.FirstGateway) (change, error) {
+func checkInstall(cmd *cobra.Command, p *paths, request *core.Paper, first core.FirstGateway) (change, error) {
 	if request.Missing > 0 {
 		return change{}, cli.Hint(fmt.Errorf("signatures are missing: %d", request.Missing), "at the authority: meshd certificate sign FILE --authority KEYFILE")
 	}
@@ -218,25 +218,25 @@ func checkInstall(cmd *cobra.Command, p *paths, request *overlay.Paper, first ov
 			return err
 		},
 		// A revocation is in effect when the organisation's gateways are revoked. Any other request has no peer to wait for.
-		verify: t.revocationOf(func(p overlay.PeerStatus) bool {
+		verify: t.revocationOf(func(p core.PeerStatus) bool {
 			return isRevocation && p.Organisation == name
 		}, "it is in effect"),
 	}, nil
 }
 
 // checkJoinSigned prepares the join of a new organisation's first gateway with a signed request. It needs no daemon.
-func checkJoinSigned(cmd *cobra.Command, p *paths, request *overlay.Paper, first overlay.FirstGateway) (change, error) {
+func checkJoinSigned(cmd *cobra.Command, p *paths, request *core.Paper, first core.FirstGateway) (change, error) {
 	c, err := p.load()
 	if err != nil {
 		return change{}, err
 	}
-	store := overlay.OpenDir(c.State)
+	store := core.OpenDir(c.State)
 	if _, err := store.Load("certificate"); err == nil {
-		return change{}, fmt.Errorf("%s: %w", c.State, overlay.ErrStateExists)
+		return change{}, fmt.Errorf("%s: %w", c.State, core.ErrStateExists)
 	}
 	return change{
 		act: func() error {
-			result, err := overlay.JoinSigned(store, request, first)
+			result, err := core.JoinSigned(store, request, first)
 			if err == nil {
 				const already, pooled = false, false // the gateway is new, and its prefixes are LANs
 				printJoined(cmd, p, c, result, already, pooled)
@@ -248,12 +248,12 @@ func checkJoinSigned(cmd *cobra.Command, p *paths, request *overlay.Paper, first
 }
 
 // showRequest reads a signing request from a file, prints the request, and returns it.
-func showRequest(cmd *cobra.Command, file string) (*overlay.Paper, error) {
-	b, err := readPEM(cmd, file, overlay.MaxPaper)
+func showRequest(cmd *cobra.Command, file string) (*core.Paper, error) {
+	b, err := readPEM(cmd, file, core.MaxPaper)
 	if err != nil {
 		return nil, err
 	}
-	p, err := overlay.ParsePaper(string(b))
+	p, err := core.ParsePaper(string(b))
 	if err != nil {
 		return nil, cli.Hint(fmt.Errorf("%s: %w", inputName(file), err), "copy the file again, or create a new request: meshd certificate request")
 	}
@@ -263,22 +263,22 @@ func showRequest(cmd *cobra.Command, file string) (*overlay.Paper, error) {
 	}, func(w io.Writer, _ signingRequest, _ bool) { printRequest(w, p) })
 }
 
-// signingRequest is the JSON form of an overlay.Paper.
+// signingRequest is the JSON form of an core.Paper.
 type signingRequest struct {
-	Version      int                  `json:"version"`
-	Mesh         string               `json:"mesh"`
-	MeshID       string               `json:"meshId"`
-	Key          string               `json:"key,omitempty"`
-	Remove       bool                 `json:"remove,omitempty"`
-	Organisation overlay.Organisation `json:"organisation"`
-	Founder      overlay.Organisation `json:"founder,omitzero"`
-	Until        time.Time            `json:"until"`
-	Missing      int                  `json:"missing"`
-	Authorities  []string             `json:"authorities,omitempty"`
-	Signers      []string             `json:"signers,omitempty"`
+	Version      int               `json:"version"`
+	Mesh         string            `json:"mesh"`
+	MeshID       string            `json:"meshId"`
+	Key          string            `json:"key,omitempty"`
+	Remove       bool              `json:"remove,omitempty"`
+	Organisation core.Organisation `json:"organisation"`
+	Founder      core.Organisation `json:"founder,omitzero"`
+	Until        time.Time         `json:"until"`
+	Missing      int               `json:"missing"`
+	Authorities  []string          `json:"authorities,omitempty"`
+	Signers      []string          `json:"signers,omitempty"`
 }
 
-func printRequest(w io.Writer, p *overlay.Paper) {
+func printRequest(w io.Writer, p *core.Paper) {
 	field := func(name string, words ...any) { fmt.Fprintf(w, "%-11s%s", name, fmt.Sprintln(words...)) }
 	field("mesh", p.Mesh, p.MeshID)
 	if p.Founder.Name != "" {
@@ -298,7 +298,7 @@ func printRequest(w io.Writer, p *overlay.Paper) {
 }
 
 // signatureSummary says whether a request is complete, or how many signatures it still needs.
-func signatureSummary(p *overlay.Paper) string {
+func signatureSummary(p *core.Paper) string {
 	if p.Missing == 0 {
 		return "it is complete, for meshd certificate install"
 	}
@@ -306,7 +306,7 @@ func signatureSummary(p *overlay.Paper) string {
 }
 
 // organisationSummary describes an organisation and its constraints: site names, address ranges and relays.
-func organisationSummary(o overlay.Organisation) string {
+func organisationSummary(o core.Organisation) string {
 	text := fmt.Sprintf("%s: sites %s*, in %s", cmp.Or(o.Name, "THE WHOLE MESH"), o.SitePrefix, joinPrefixes(o.Ranges))
 	if o.Relay {
 		text += ", with relays"

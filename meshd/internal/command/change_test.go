@@ -10,7 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 func TestChangeReportsSuccessOnlyAfterConsentAndVerification(t *testing.T) {
@@ -52,12 +52,12 @@ func TestPolicyPreviewShowsAMovedRule(t *testing.T) {
 func TestGatewayThatInstallsAPolicyHasAcceptedIt(t *testing.T) {
 	var s ctl.Status
 	s.Self.Gateway = "issuer"
-	s.Peers = []overlay.PeerStatus{
-		{Gateway: "installs", State: overlay.PeerUp},
-		{Gateway: "refuses", State: overlay.PeerUp},
-		{Gateway: "died-meanwhile", State: overlay.PeerUnreachable},
+	s.Peers = []core.PeerStatus{
+		{Gateway: "installs", State: core.PeerUp},
+		{Gateway: "refuses", State: core.PeerUp},
+		{Gateway: "died-meanwhile", State: core.PeerUnreachable},
 	}
-	p := overlay.Policy{
+	p := core.Policy{
 		Pending:    true,
 		Behind:     []string{"installs", "refuses", "died-meanwhile"},
 		Installing: []string{"installs", "died-meanwhile"},
@@ -71,13 +71,13 @@ func TestGatewayThatInstallsAPolicyHasAcceptedIt(t *testing.T) {
 }
 
 func TestExportNamesItsOmissions(t *testing.T) {
-	members := []overlay.Member{{Gateway: "gw", Site: "a", Issuer: true}}
-	laptop := overlay.DeclaredGateway{Name: "b-1", Prefixes: []netip.Prefix{netip.MustParsePrefix("10.0.0.1/32")}}
-	file := overlay.OrganisationFile{Sites: []overlay.DeclaredSite{{Name: "b", Gateways: []overlay.DeclaredGateway{laptop}}}}
+	members := []core.Member{{Gateway: "gw", Site: "a", Issuer: true}}
+	laptop := core.DeclaredGateway{Name: "b-1", Prefixes: []netip.Prefix{netip.MustParsePrefix("10.0.0.1/32")}}
+	file := core.OrganisationFile{Sites: []core.DeclaredSite{{Name: "b", Gateways: []core.DeclaredGateway{laptop}}}}
 	if got := omissions(file, members); len(got) != 2 {
 		t.Errorf("got %q", got)
 	}
-	file.Issuers = []overlay.Signer{{Gateway: "gw"}}
+	file.Issuers = []core.Signer{{Gateway: "gw"}}
 	if got := omissions(file, members); len(got) != 1 {
 		t.Errorf("with the issuer: got %q", got)
 	}

@@ -8,7 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 func newCleanup() *cobra.Command {
@@ -29,9 +29,9 @@ A normal stop and every start do this by themselves. Cleanup refuses while the g
 				return err
 			}
 			config := c.Config
-			config.Store = overlay.OpenDir(c.State)
-			switch err := overlay.Cleanup(config); {
-			case errors.Is(err, overlay.ErrStateInUse), errors.Is(err, fs.ErrExist):
+			config.Store = core.OpenDir(c.State)
+			switch err := core.Cleanup(config); {
+			case errors.Is(err, core.ErrStateInUse), errors.Is(err, fs.ErrExist):
 				return cli.Hint(err, "stop the gateway that has the interface first: systemctl stop meshd")
 			case err != nil:
 				return explain(err, &p)

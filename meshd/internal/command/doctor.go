@@ -20,7 +20,7 @@ import (
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
 	"github.com/planetmesh/planetmesh/meshd/internal/doctor"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 func newDoctor() *cobra.Command {
@@ -183,7 +183,7 @@ func printReport(w io.Writer, r doctor.Report, colour bool) {
 }
 
 // printStages prints a test flow, and the result of each stage on its way.
-func printStages(w io.Writer, d overlay.Diagnosis, colour bool) {
+func printStages(w io.Writer, d core.Diagnosis, colour bool) {
 	what := "ping"
 	if d.Flow.Port != 0 {
 		what = fmt.Sprintf("%s port %d", strings.ToUpper(printable(d.Flow.Protocol)), d.Flow.Port)

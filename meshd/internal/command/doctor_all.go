@@ -14,7 +14,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/text/textfmt"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
 	"github.com/planetmesh/planetmesh/meshd/internal/doctor"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // withAllGateways adds --all to meshd doctor. With that flag, the command runs no local checks, and prints the findings
@@ -33,7 +33,7 @@ func withAllGateways(p *paths, cmd *cobra.Command) *cobra.Command {
 		if err != nil {
 			return explain(err, p)
 		}
-		isHealthy := func(g overlay.GatewayFindings) bool { return !g.Down && len(warningChecks(g)) == 0 }
+		isHealthy := func(g core.GatewayFindings) bool { return !g.Down && len(warningChecks(g)) == 0 }
 		faulty := slices.DeleteFunc(slices.Clone(found.Gateways), isHealthy)
 		if err := printResult(cmd, found, printAllFindings); err != nil || len(faulty) == 0 {
 			return err
@@ -44,7 +44,7 @@ func withAllGateways(p *paths, cmd *cobra.Command) *cobra.Command {
 }
 
 // warningChecks returns the names of the checks that warn, sorted.
-func warningChecks(g overlay.GatewayFindings) (checks []string) {
+func warningChecks(g core.GatewayFindings) (checks []string) {
 	for _, f := range g.Findings {
 		if !f.Note {
 			checks = append(checks, f.Check)
@@ -58,8 +58,8 @@ func warningChecks(g overlay.GatewayFindings) (checks []string) {
 func printAllFindings(w io.Writer, all ctl.Findings, colour bool) {
 	t := new(table)
 	t.head("SITE", "GATEWAY", "SOFTWARE", "WARNINGS")
-	var warnings []overlay.Finding
-	gatewaysWith := make(map[overlay.Finding][]string)
+	var warnings []core.Finding
+	gatewaysWith := make(map[core.Finding][]string)
 	for _, g := range all.Gateways {
 		state := styled("none", good)
 		switch checks := warningChecks(g); {
@@ -90,12 +90,12 @@ func printAllFindings(w io.Writer, all ctl.Findings, colour bool) {
 		warnings[i].Host = gatewaysWith[f][0]
 	}
 	fmt.Fprintln(w)
-	printReport(w, doctor.Report{Diagnosis: overlay.Diagnosis{Findings: warnings}}, colour)
+	printReport(w, doctor.Report{Diagnosis: core.Diagnosis{Findings: warnings}}, colour)
 }
 
 // peerWarnings returns the line of meshd status about the other gateways that have warnings, or none.
 func peerWarnings(s ctl.Status) []string {
-	names := gatewayNames(filterPeers(s, func(p overlay.PeerStatus) bool { return p.HasWarnings }))
+	names := gatewayNames(filterPeers(s, func(p core.PeerStatus) bool { return p.HasWarnings }))
 	if len(names) == 0 {
 		return nil
 	}

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 func TestDrainWaitsUntilNothingPasses(t *testing.T) {
@@ -19,7 +19,7 @@ func TestDrainWaitsUntilNothingPasses(t *testing.T) {
 				if sent += 32; time.Since(began) <= passes {
 					sent += 128
 				}
-				s.Peers = []overlay.PeerStatus{{ID: "1", Gateway: "gw-far", TxBytes: sent}}
+				s.Peers = []core.PeerStatus{{ID: "1", Gateway: "gw-far", TxBytes: sent}}
 				return s, nil
 			}, ctl.Status{}, time.Minute)
 			if passes > time.Minute {

@@ -9,15 +9,15 @@ import (
 	"os/signal"
 
 	"github.com/planetmesh/planetmesh/meshd/control"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 	"github.com/planetmesh/planetmesh/overlay/meshnet"
 )
 
 // embeddingProgram is "program --run DIR" of the scripts. It founds a mesh on loopback, and serves the control socket
 // until an interrupt closes the gateway.
 func embeddingProgram() {
-	loopback := overlay.Config{LocalAddrs: func() []netip.Addr { return []netip.Addr{netip.MustParseAddr("127.0.0.1")} }}
-	g, _, err := meshnet.Found(context.Background(), meshnet.Config{Overlay: loopback}, overlay.InitRequest{Mesh: "planet", Site: "hq"})
+	loopback := core.Config{LocalAddrs: func() []netip.Addr { return []netip.Addr{netip.MustParseAddr("127.0.0.1")} }}
+	g, _, err := meshnet.Found(context.Background(), meshnet.Config{Overlay: loopback}, core.InitRequest{Mesh: "planet", Site: "hq"})
 	if err != nil {
 		log.Fatal(err)
 	}

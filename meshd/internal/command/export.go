@@ -10,7 +10,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
 	"github.com/planetmesh/planetmesh/meshd/internal/orgfile"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 func newExport() *cobra.Command {
@@ -46,15 +46,15 @@ and bindings. The file has no secrets. Run it on an issuer.`,
 // omissions returns warnings about two things that an exported file leaves out:
 //   - An issuer that is not a signer, because the file's list "issuers" has only the signers.
 //   - The pool of a site whose ticket this issuer does not know. The file then lists the pool's members as single gateways.
-func omissions(file overlay.OrganisationFile, members []overlay.Member) (notes []string) {
+func omissions(file core.OrganisationFile, members []core.Member) (notes []string) {
 	for _, m := range members {
-		if m.Issuer && !slices.ContainsFunc(file.Issuers, func(i overlay.Signer) bool { return i.Gateway == m.Gateway }) {
+		if m.Issuer && !slices.ContainsFunc(file.Issuers, func(i core.Signer) bool { return i.Gateway == m.Gateway }) {
 			notes = append(notes, m.Gateway+` is an issuer, but may not sign this file; to allow that, add the gateway to "issuers" and apply the file`)
 		}
 	}
 	for _, s := range file.Sites {
 		// A member of a pool is named SITE-NUMBER, and has a single address.
-		looksPooled := func(g overlay.DeclaredGateway) bool {
+		looksPooled := func(g core.DeclaredGateway) bool {
 			number, named := strings.CutPrefix(g.Name, s.Name+"-")
 			return named && strings.Trim(number, "0123456789") == "" && slices.ContainsFunc(g.Prefixes, netip.Prefix.IsSingleIP)
 		}

@@ -14,14 +14,14 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // newGrants is meshd grants. A grant is part of a certificate, so every change makes the issuer sign a new certificate.
 // A member that is down gets that certificate later, and ctl.Grant.Pending then says why the member lacks it.
 func newGrants() *cobra.Command {
 	cmd := newListing("grants", "List the prefixes and roles of each gateway, add some, or release some", ctl.ListGrants)
-	var roles overlay.Roles
+	var roles core.Roles
 	var p paths
 	release := changing(&p, withRoles(&roles, &cobra.Command{
 		Use: "release GATEWAY|SITE [CIDR...]", Short: "Remove prefixes or roles from a gateway's grant; it stays a member",
@@ -42,7 +42,7 @@ func newGrants() *cobra.Command {
 
 // withRoles adds --relay, --exit and --domain to a command whose arguments are a name and prefixes.
 // It also sets cmd.Args, which requires valid prefixes, and at least one prefix or role.
-func withRoles(roles *overlay.Roles, cmd *cobra.Command) *cobra.Command {
+func withRoles(roles *core.Roles, cmd *cobra.Command) *cobra.Command {
 	cmd.Flags().BoolVar(&roles.Relay, "relay", false, "the role of relaying between gateways without a direct path")
 	cmd.Flags().BoolVar(&roles.Exit, "exit", false, "the role of carrying the traffic of other sites to the internet")
 	cmd.Flags().StringArrayVar(&roles.Domains, "domain", nil, "the DNS domain `NAME`, for which the site answers; may be repeated")
@@ -61,7 +61,7 @@ func withRoles(roles *overlay.Roles, cmd *cobra.Command) *cobra.Command {
 }
 
 // grantText lists prefixes and roles.
-func grantText(prefixes []netip.Prefix, roles overlay.Roles) string {
+func grantText(prefixes []netip.Prefix, roles core.Roles) string {
 	switch {
 	case roles.String() == "":
 		return joinPrefixes(prefixes)
@@ -79,7 +79,7 @@ type addedGrants struct {
 
 func newGrantsAdd() *cobra.Command {
 	var p paths
-	var roles overlay.Roles
+	var roles core.Roles
 	cmd := &cobra.Command{
 		Use: "add GATEWAY|SITE [CIDR...]", Short: "Grant a member, or every gateway of a site, more prefixes or roles",
 		Long: `Add extends the grant of an existing member, which may be this gateway. Run it on an issuer. Nothing
@@ -91,7 +91,7 @@ If no daemon runs, it works on the state directory, and takes only the name of a
 		RunE: func(cmd *cobra.Command, args []string) error {
 			prefixes, _ := parsePrefixes(args[1:]) // Args has checked them
 			done, err := addGrants(cmd.Context(), &p, ctl.GrantRequest{Gateway: args[0], Prefixes: prefixes, Roles: roles})
-			if errors.Is(err, overlay.ErrUnknownGateway) || isNotFound(err) {
+			if errors.Is(err, core.ErrUnknownGateway) || isNotFound(err) {
 				err = cli.Hint(err, "meshd grants lists the members; a new gateway needs a ticket: meshd ticket --help")
 			} else {
 				err = explain(err, &p)
@@ -173,8 +173,8 @@ func makeGrant(ctx context.Context, p *paths, req ctl.GrantRequest) (ctl.Grant, 
 	if err != nil {
 		return ctl.Grant{}, err
 	}
-	w, err := overlay.WidenGrant(overlay.OpenDir(c.State), req.Overlay())
-	if errors.Is(err, overlay.ErrStateInUse) {
+	w, err := core.WidenGrant(core.OpenDir(c.State), req.Overlay())
+	if errors.Is(err, core.ErrStateInUse) {
 		return ctl.Grant{}, cli.Hint(err, "give the run directory of the daemon that uses this state: --run DIR")
 	}
 	return ctl.GrantOf(w), err

@@ -11,13 +11,13 @@ import (
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
 	"github.com/planetmesh/planetmesh/meshd/internal/doctor"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // checkRelease prepares meshd grants release, which removes prefixes or roles from the grants of gateways that stay members.
 // args are a gateway or a site, and then the prefixes to release.
 // Each prefix must be a whole prefix in the grant of one of these gateways.
-func checkRelease(t *target, args []string, roles overlay.Roles) (change, error) {
+func checkRelease(t *target, args []string, roles core.Roles) (change, error) {
 	prefixes, _ := parsePrefixes(args[1:]) // Args has checked them
 	named, err := t.members(args[0])
 	if err != nil {
@@ -72,7 +72,7 @@ func checkRelease(t *target, args []string, roles overlay.Roles) (change, error)
 // planRelease returns a request for each gateway that loses prefixes or roles, and the preview of these requests.
 // granted maps the name of each gateway to its present prefixes.
 func planRelease(
-	granted map[string][]netip.Prefix, prefixes []netip.Prefix, roles overlay.Roles,
+	granted map[string][]netip.Prefix, prefixes []netip.Prefix, roles core.Roles,
 ) (requests []ctl.GrantRequest, effects []string) {
 	releasesRoles := roles.String() != ""
 	for _, name := range slices.Sorted(maps.Keys(granted)) {
@@ -98,7 +98,7 @@ func planRelease(
 
 // relayLoss returns the preview for the loss of a relay; left are the relays that remain.
 // The preview lists every relayed pair of gateways, because a matrix does not say which relay a pair uses.
-func relayLoss(m overlay.Matrix, left []string) []string {
+func relayLoss(m core.Matrix, left []string) []string {
 	var pairs []string
 	for i, row := range m.Cells {
 		for j, c := range row[:i] { // the cells below the diagonal, so that each pair is visited once

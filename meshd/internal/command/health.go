@@ -17,7 +17,7 @@ import (
 	"github.com/planetmesh/planetmesh/meshd/internal/attach"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
 	"github.com/planetmesh/planetmesh/meshd/internal/doctor"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // meshd health answers one of two questions through its exit code:
@@ -153,7 +153,7 @@ func serversDown(s ctl.Status) (failing, tolerated []string) {
 // then still counts itself as active, but no other site sends packets here. The site's other gateway has taken over,
 // unless it shares the fault.
 func isCutOffFromStandby(s ctl.Status) bool {
-	isStandby := func(p overlay.PeerStatus) bool { return isOfOwnSite(s, p) && isExpected(p) }
+	isStandby := func(p core.PeerStatus) bool { return isOfOwnSite(s, p) && isExpected(p) }
 	return slices.ContainsFunc(s.Peers, isStandby) && !slices.ContainsFunc(s.Peers, answersProbes)
 }
 
@@ -207,7 +207,7 @@ func lossOfAllLANs(s ctl.Status) (causes []string) {
 		if !r.Local || r.Prefix.IsSingleIP() {
 			continue
 		}
-		at := slices.IndexFunc(s.Findings, func(f overlay.Finding) bool {
+		at := slices.IndexFunc(s.Findings, func(f core.Finding) bool {
 			return f.Check == "lan" && !f.Note && strings.HasPrefix(f.Cause, r.Prefix.String()+" ")
 		})
 		if at < 0 { // this network has its link, so the gateway still serves a LAN
@@ -219,18 +219,18 @@ func lossOfAllLANs(s ctl.Status) (causes []string) {
 }
 
 // exitGateway returns the peer through which this site's internet traffic leaves. used is false if there is no such peer.
-func exitGateway(s ctl.Status) (_ overlay.PeerStatus, used bool) {
+func exitGateway(s ctl.Status) (_ core.PeerStatus, used bool) {
 	for _, p := range s.Peers {
 		if p.Gateway == s.Self.ExitGateway && p.Site == s.Self.ExitNode && s.Self.ExitGateway != "" {
 			return p, true
 		}
 	}
-	return overlay.PeerStatus{}, false
+	return core.PeerStatus{}, false
 }
 
 // findingsOfExit returns the findings of the exit gateway in use. known is false if that gateway announces warnings,
 // and the status lacks their details.
-func findingsOfExit(s ctl.Status) (_ []overlay.Finding, known bool) {
+func findingsOfExit(s ctl.Status) (_ []core.Finding, known bool) {
 	exit, used := exitGateway(s)
 	if !used || !exit.HasWarnings {
 		return nil, true
@@ -245,8 +245,8 @@ func findingsOfExit(s ctl.Status) (_ []overlay.Finding, known bool) {
 
 // withoutTunnels says why no tunnel leads to another site, or returns "" if a tunnel does or none is expected.
 func withoutTunnels(s ctl.Status) string {
-	isUp := func(p overlay.PeerStatus) bool { return p.State == overlay.PeerUp }
-	ofOtherSites := filterPeers(s, func(p overlay.PeerStatus) bool { return !isOfOwnSite(s, p) })
+	isUp := func(p core.PeerStatus) bool { return p.State == core.PeerUp }
+	ofOtherSites := filterPeers(s, func(p core.PeerStatus) bool { return !isOfOwnSite(s, p) })
 	up, members := countPeers(s)
 	// isolated: no peer at all is up. siteIsolated: another site should be up, and at most this site's gateways are up.
 	isolated := up == 0 && members > 0
@@ -272,12 +272,12 @@ func withoutTunnels(s ctl.Status) string {
 
 // unknowns returns the open questions about this gateway's health. They are printed, and do not fail the check.
 func unknowns(s ctl.Status) (unknown []string) {
-	untested := filterPeers(s, func(p overlay.PeerStatus) bool { return p.State == overlay.PeerUp && p.TxBytes > 0 && p.RxBytes == 0 })
+	untested := filterPeers(s, func(p core.PeerStatus) bool { return p.State == core.PeerUp && p.TxBytes > 0 && p.RxBytes == 0 })
 	if len(untested) > 0 {
 		unknown = append(unknown, "no WireGuard packet has arrived yet from "+abbreviate(gatewayNames(untested)))
 	}
 	// An idle tunnel counts as up until a packet fails. The fault of a blocked tunnel may therefore affect the idle tunnels too.
-	if blocked := filterPeers(s, func(p overlay.PeerStatus) bool { return p.Blocked }); len(blocked) > 0 && withoutTunnels(s) == "" {
+	if blocked := filterPeers(s, func(p core.PeerStatus) bool { return p.Blocked }); len(blocked) > 0 && withoutTunnels(s) == "" {
 		unknown = append(unknown, "whether the fault that blocks the tunnel to "+abbreviate(gatewayNames(blocked))+" is at this site, and also blocks the idle tunnels")
 	}
 	for _, f := range s.Findings {

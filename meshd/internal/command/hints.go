@@ -22,7 +22,7 @@ import (
 	"github.com/planetmesh/planetmesh/meshd/internal/monitor"
 	"github.com/planetmesh/planetmesh/meshd/internal/proxy"
 	"github.com/planetmesh/planetmesh/meshd/internal/routeset"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // explain adds a hint to err. A hint tells the user what to do next, and is printed after the error. An error from the
@@ -60,7 +60,7 @@ func hintFor(err error, p *paths) string {
 		return "meshd check " + textfmt.ShellWord(errs[0].File)
 	}
 	// The gateway would announce a prefix that is not granted. The hint names the list that has the prefix.
-	if grant, ok := errors.AsType[*overlay.GrantError](err); ok {
+	if grant, ok := errors.AsType[*core.GrantError](err); ok {
 		list := "\"announce\""
 		if set, ok := errors.AsType[*routeset.Error](err); ok {
 			list = "route set " + set.Name
@@ -74,16 +74,16 @@ func hintFor(err error, p *paths) string {
 		return fmt.Sprintf("on an issuer, run meshd grants add NAME %v with the name of this gateway, and try again; or remove %v from %s",
 			grant.Prefix, grant.Prefix, list)
 	}
-	if overlap, ok := errors.AsType[*overlay.OverlapError](err); ok {
+	if overlap, ok := errors.AsType[*core.OverlapError](err); ok {
 		return fmt.Sprintf("renumber the LAN, or ask site %s to release %v; to keep both LANs, grant each site an unused prefix of that length, "+
 			"and put \"map: {%v: THAT_PREFIX}\" into its meshd.yaml (docs/overlapping-lans.md); "+
 			"if both sites announce the prefix already, meshd routes shows which site owns it", overlap.Site, overlap.Other, overlap.Prefix)
 	}
-	if settings, ok := errors.AsType[*overlay.SettingsError](err); ok {
+	if settings, ok := errors.AsType[*core.SettingsError](err); ok {
 		return "with --network host, run on the host: sysctl -w " + strings.Join(settings.Settings, " ") + "; /etc/sysctl.d keeps the settings. " +
 			"For a container with a network of its own: docker run --sysctl " + strings.Join(settings.Settings, " --sysctl ")
 	}
-	if errors.Is(err, overlay.ErrNoStandby) {
+	if errors.Is(err, core.ErrNoStandby) {
 		return "meshd status shows whether the standby gateway is up; it must announce the same prefixes, have a link to the LAN, and not be drained itself"
 	}
 	// Each function returns the hint for the errors of one subject, and "" for any other error.
@@ -159,17 +159,17 @@ func socketFix(err error, p *paths) string {
 // stateFix covers the state directory.
 func stateFix(err error, p *paths) string {
 	switch {
-	case errors.Is(err, overlay.ErrNoState):
+	case errors.Is(err, core.ErrNoState):
 		return "meshd init" + p.flags() + " --mesh NAME --site SITE --prefix CIDR creates a mesh, meshd join" + p.flags() + " TICKET joins one"
-	case errors.Is(err, overlay.ErrStateExists):
+	case errors.Is(err, core.ErrStateExists):
 		return "meshd run" + p.flags() + " starts that gateway; if it was revoked, move " + textfmt.ShellWord(p.dir) + " away and join again; " + secondGateway
-	case errors.Is(err, overlay.ErrStateInUse):
+	case errors.Is(err, core.ErrStateInUse):
 		return "meshd status shows the running daemon; " + secondGateway
-	case errors.Is(err, overlay.ErrStateExposed):
+	case errors.Is(err, core.ErrStateExposed):
 		return "chmod 600 " + textfmt.ShellWord(p.dir) + "/*.key; if another user may have read the keys, move the state away and join again with a new ticket"
-	case errors.Is(err, overlay.ErrStateCorrupt), isStateFile(err, p.dir) && errors.Is(err, fs.ErrNotExist):
+	case errors.Is(err, core.ErrStateCorrupt), isStateFile(err, p.dir) && errors.Is(err, fs.ErrNotExist):
 		return "restore " + textfmt.ShellWord(p.dir) + " from a backup, or move it away and join again with a new ticket"
-	case errors.Is(err, overlay.ErrRecoveryUnfinished):
+	case errors.Is(err, core.ErrRecoveryUnfinished):
 		return "free space in " + textfmt.ShellWord(p.dir) + "; meshd status warns until the recovery is finished"
 	case errors.Is(err, syscall.ENOSPC), errors.Is(err, syscall.EDQUOT):
 		return "df -h " + textfmt.ShellWord(p.dir) + " shows the file system that is full; nothing was changed"
@@ -194,21 +194,21 @@ func isStateFile(err error, dir string) bool {
 // ticketFix covers joining and the CA.
 func ticketFix(err error, _ *paths) string {
 	switch {
-	case errors.Is(err, overlay.ErrTicketRefused) && strings.Contains(err.Error(), "no space left on device"): // the issuer sends only text
+	case errors.Is(err, core.ErrTicketRefused) && strings.Contains(err.Error(), "no space left on device"): // the issuer sends only text
 		return "the issuer's disk is full; when it has space, join again with the same ticket"
-	case errors.Is(err, overlay.ErrTicketExpired), errors.Is(err, overlay.ErrTicketUsed), errors.Is(err, overlay.ErrTicketRefused):
+	case errors.Is(err, core.ErrTicketExpired), errors.Is(err, core.ErrTicketUsed), errors.Is(err, core.ErrTicketRefused):
 		return "ask for a new ticket (meshd ticket on an issuer)"
-	case errors.Is(err, overlay.ErrPoolExhausted):
+	case errors.Is(err, core.ErrPoolExhausted):
 		return "try again when members have stopped, or ask for a ticket with a larger pool"
-	case errors.Is(err, overlay.ErrEphemeralEnded):
+	case errors.Is(err, core.ErrEphemeralEnded):
 		return "join again: meshd join - && meshd run"
-	case errors.Is(err, overlay.ErrNotIssuer):
+	case errors.Is(err, core.ErrNotIssuer):
 		return "run this on an issuer: where meshd init was run, or a gateway that meshd issuer list names"
-	case errors.Is(err, overlay.ErrNoAuthority):
+	case errors.Is(err, core.ErrNoAuthority):
 		return "run this on the gateway where meshd authority show finds the root CA key; if the key is offline: meshd certificate request --help"
-	case errors.Is(err, overlay.ErrUnknownGateway):
+	case errors.Is(err, core.ErrUnknownGateway):
 		return "meshd status lists sites and gateways"
-	case errors.Is(err, overlay.ErrNoPath):
+	case errors.Is(err, core.ErrNoPath):
 		return "check that the gateway runs (meshd status there) and that no firewall blocks UDP to its address"
 	}
 	return ""

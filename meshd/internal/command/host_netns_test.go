@@ -19,7 +19,7 @@ import (
 	"github.com/planetmesh/planetmesh/lab/meshlab"
 	"github.com/planetmesh/planetmesh/lab/netlab"
 	"github.com/planetmesh/planetmesh/lab/netlab/netlabtest"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // The world of these tests: two routers, and no hosts on their LANs.
@@ -178,7 +178,7 @@ umount small
 }
 
 // waitStatus waits until the status of gw20 is as wanted.
-func waitStatus(t *testing.T, lab *meshlab.Lab, want string, ok func(overlay.Status) bool) (s overlay.Status) {
+func waitStatus(t *testing.T, lab *meshlab.Lab, want string, ok func(core.Status) bool) (s core.Status) {
 	t.Helper()
 	testwait.Until(t, func() (err error) {
 		if s, err = lab.Status(t.Context(), "gw20"); err == nil && !ok(s) {
@@ -189,7 +189,7 @@ func waitStatus(t *testing.T, lab *meshlab.Lab, want string, ok func(overlay.Sta
 	return s
 }
 
-func peerUp(s overlay.Status) bool { return len(s.Peers) == 1 && s.Peers[0].State == overlay.PeerUp }
+func peerUp(s core.Status) bool { return len(s.Peers) == 1 && s.Peers[0].State == core.PeerUp }
 
 // newLab is a mesh of the two routers, whose hosts must be as before afterwards.
 func newLab(t *testing.T, topology netlab.Topology) *meshlab.Lab {
@@ -240,7 +240,7 @@ func TestDegradedHostSaysWhatIsWrong(t *testing.T) {
 	}
 	topology.Nets = append(topology.Nets, netlab.Net{Name: "other", Prefixes: []netip.Prefix{netip.MustParsePrefix("192.168.10.0/24")}})
 	lab := newLab(t, topology)
-	s := waitStatus(t, lab, "refused route", func(s overlay.Status) bool {
+	s := waitStatus(t, lab, "refused route", func(s core.Status) bool {
 		return peerUp(s) && len(s.Refused) == 1 && strings.Contains(strings.Join(s.Warnings, "\n"), "strict")
 	})
 	if r := s.Refused[0]; r.Prefix.String() != "192.168.10.0/24" || r.Gateway != "gw-10" || !strings.Contains(r.Reason, "eth2") {

@@ -13,7 +13,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 	"github.com/planetmesh/planetmesh/planet"
 )
 
@@ -34,7 +34,7 @@ expires, at "meshd impair clear", or when meshd stops.`,
 // get the present impairments in return. The request of show has no impairments, and so changes nothing.
 type impairFlags struct {
 	paths
-	request overlay.ImpairRequest
+	request core.ImpairRequest
 }
 
 func (f *impairFlags) add(cmd *cobra.Command) {
@@ -70,12 +70,12 @@ func (e *impairEnds) add(cmd *cobra.Command) {
 
 // send requests the impairment i from the selected source to the selected destination, and with --both in the reverse
 // direction too. An address stands for its host prefix, and a gateway stands for its whole site.
-func (e *impairEnds) send(cmd *cobra.Command, f *impairFlags, i overlay.Impairment) error {
+func (e *impairEnds) send(cmd *cobra.Command, f *impairFlags, i core.Impairment) error {
 	i.From, i.To = e.from, e.to
 	if a, err := netip.ParseAddr(e.to); err == nil {
 		i.To = netip.PrefixFrom(a, a.BitLen()).String()
 	}
-	toSingleSite := i.To != "" && !strings.ContainsAny(i.To, "/"+overlay.Everywhere) // neither a prefix nor "*"
+	toSingleSite := i.To != "" && !strings.ContainsAny(i.To, "/"+core.Everywhere) // neither a prefix nor "*"
 	if e.both && !toSingleSite {
 		return cli.Usage(errors.New("--both needs a single site in --to"))
 	}
@@ -93,7 +93,7 @@ func (e *impairEnds) send(cmd *cobra.Command, f *impairFlags, i overlay.Impairme
 		}
 		*end = site
 	}
-	f.request.Impairments = []overlay.Impairment{i}
+	f.request.Impairments = []core.Impairment{i}
 	if e.both {
 		i.From, i.To = i.To, cmp.Or(i.From, s.Self.Site) // without --from, the reverse direction leads to this site
 		f.request.Impairments = append(f.request.Impairments, i)
@@ -129,7 +129,7 @@ func newImpairSet() *cobra.Command {
 			if err != nil {
 				return cli.Usage(err)
 			}
-			return e.send(cmd, &f, overlay.Impairment{Link: link, Control: file.control})
+			return e.send(cmd, &f, core.Impairment{Link: link, Control: file.control})
 		},
 	}
 	f.add(cmd)
@@ -176,19 +176,19 @@ func newImpairShow() *cobra.Command {
 
 func newImpairClear() *cobra.Command {
 	var e impairEnds
-	f := impairFlags{request: overlay.ImpairRequest{Clear: true}}
+	f := impairFlags{request: core.ImpairRequest{Clear: true}}
 	cmd := &cobra.Command{
 		Use: "clear", Short: "Clear all impairments, or that towards one site or prefix",
 		Example: `  meshd impair clear --to kyoto
   meshd impair clear --all`,
-		RunE: func(cmd *cobra.Command, _ []string) error { return e.send(cmd, &f, overlay.Impairment{}) },
+		RunE: func(cmd *cobra.Command, _ []string) error { return e.send(cmd, &f, core.Impairment{}) },
 	}
 	f.add(cmd)
 	e.add(cmd)
 	return cmd
 }
 
-func printImpaired(w io.Writer, gateways []overlay.Impaired, all, colour bool) {
+func printImpaired(w io.Writer, gateways []core.Impaired, all, colour bool) {
 	var asked []string
 	t := new(table)
 	rows := 0
@@ -213,7 +213,7 @@ func printImpaired(w io.Writer, gateways []overlay.Impaired, all, colour bool) {
 }
 
 // impairErrors names the gateways that did not apply a request.
-func impairErrors(gateways []overlay.Impaired) error {
+func impairErrors(gateways []core.Impaired) error {
 	var lines []string
 	for _, g := range gateways {
 		if g.Error != "" {

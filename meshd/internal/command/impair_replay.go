@@ -14,7 +14,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 	"github.com/planetmesh/planetmesh/planet"
 )
 
@@ -76,7 +76,7 @@ func sitesOf(ctx context.Context, p *paths) ([]string, error) {
 	}
 	sites := []string{s.Self.Site}
 	for _, peer := range s.Peers {
-		if peer.State != overlay.PeerRevoked && peer.State != overlay.PeerLeft {
+		if peer.State != core.PeerRevoked && peer.State != core.PeerLeft {
 			sites = append(sites, peer.Site)
 		}
 	}
@@ -85,9 +85,9 @@ func sitesOf(ctx context.Context, p *paths) ([]string, error) {
 }
 
 // impairments returns an impairment for each link of t, which has the links at one moment.
-func (f *planetFlags) impairments(t planet.Table) (out []overlay.Impairment) {
+func (f *planetFlags) impairments(t planet.Table) (out []core.Impairment) {
 	for pair, link := range t {
-		out = append(out, overlay.Impairment{From: pair.From, To: pair.To, Link: link, Control: f.control})
+		out = append(out, core.Impairment{From: pair.From, To: pair.To, Link: link, Control: f.control})
 	}
 	return out
 }
@@ -147,7 +147,7 @@ func (r *replay) run(ctx context.Context) error {
 
 // send asks the gateways to apply the links of t for replayLease, or with end to clear these impairments.
 func (r *replay) send(ctx context.Context, t planet.Table, end bool) error {
-	request := overlay.ImpairRequest{Impairments: r.file.impairments(t), For: replayLease, Clear: end}
+	request := core.ImpairRequest{Impairments: r.file.impairments(t), For: replayLease, Clear: end}
 	// The call is never cancelled, because a cancelled request could arrive after the request that clears everything.
 	answer, err := ctl.Impair.Do(context.WithoutCancel(ctx), r.client(), request)
 	if err != nil {

@@ -9,7 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 const closedHelp = "deny other organisations unless a rule allows them, and import only their private prefixes and .internal domains"
@@ -17,7 +17,7 @@ const closedHelp = "deny other organisations unless a rule allows them, and impo
 func newInit() *cobra.Command {
 	var (
 		p                paths
-		req              overlay.InitRequest
+		req              core.InitRequest
 		prefixes, ranges []string
 		ifMissing        bool
 	)
@@ -43,12 +43,12 @@ The prefixes are the subnets of the LANs behind this gateway.`,
 			if err != nil {
 				return err
 			}
-			old, isGateway := overlay.Existing(overlay.OpenDir(c.State))
+			old, isGateway := core.Existing(core.OpenDir(c.State))
 			if isGateway && ifMissing {
 				return checkFounded(cmd.OutOrStdout(), req, old)
 			}
-			result, err := overlay.Init(overlay.OpenDir(c.State), req)
-			if isGateway && errors.Is(err, overlay.ErrStateInUse) {
+			result, err := core.Init(core.OpenDir(c.State), req)
+			if isGateway && errors.Is(err, core.ErrStateInUse) {
 				running := fmt.Errorf("this machine already runs gateway %s of site %s in mesh %s", old.Gateway, old.Site, old.Mesh)
 				return cli.Hint(running, "a gateway needs init or join only once, so skip this command; "+secondGateway)
 			}
@@ -79,7 +79,7 @@ The prefixes are the subnets of the LANs behind this gateway.`,
 
 // checkFounded handles --if-missing on a machine that is a gateway already. It succeeds if that gateway, old, has the
 // requested mesh, site and name.
-func checkFounded(w io.Writer, req overlay.InitRequest, old overlay.JoinResult) error {
+func checkFounded(w io.Writer, req core.InitRequest, old core.JoinResult) error {
 	description := fmt.Sprintf("this machine is gateway %s of site %s in mesh %s", old.Gateway, old.Site, old.Mesh)
 	if old.Mesh != req.Mesh || old.Site != req.Site || old.Gateway != cmp.Or(req.Gateway, "gw-"+req.Site) {
 		return cli.Hint(errors.New(description+"; nothing was changed"), "correct --mesh, --site or --gateway, or use another state directory")
@@ -88,7 +88,7 @@ func checkFounded(w io.Writer, req overlay.InitRequest, old overlay.JoinResult) 
 	return nil
 }
 
-func printInit(w io.Writer, p *paths, dir string, req overlay.InitRequest, result overlay.InitResult) {
+func printInit(w io.Writer, p *paths, dir string, req core.InitRequest, result core.InitResult) {
 	fmt.Fprintf(w, "mesh %s is founded, and this is its gateway %s of site %s\n\n", req.Mesh, result.Gateway, req.Site)
 	fmt.Fprintf(w, "  mesh ID   %s\n", result.MeshID)
 	fmt.Fprintf(w, "  prefixes  %s\n", joinPrefixes(req.Prefixes))

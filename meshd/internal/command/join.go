@@ -16,7 +16,7 @@ import (
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 	"github.com/planetmesh/planetmesh/meshd/internal/lancheck"
 	"github.com/planetmesh/planetmesh/meshd/internal/proxy"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // joinQuiet is how long a join waits before it prints progress: several intercontinental round
@@ -50,7 +50,7 @@ expired, was revoked or had another ticket, and never any other.`,
 			if timeout <= 0 {
 				return cli.Usage(fmt.Errorf("--timeout %v: want a time above zero, such as 30s", timeout))
 			}
-			var ticket overlay.Ticket
+			var ticket core.Ticket
 			var err error
 			if args[0] == "-" {
 				ticket, err = readTicket(cmd)
@@ -75,19 +75,19 @@ expired, was revoked or had another ticket, and never any other.`,
 }
 
 // join redeems a ticket, and prints the result. It adds hints to the common failures.
-func join(cmd *cobra.Command, p *paths, ticket overlay.Ticket, first overlay.FirstGateway, timeout time.Duration) error {
+func join(cmd *cobra.Command, p *paths, ticket core.Ticket, first core.FirstGateway, timeout time.Duration) error {
 	c, err := p.load()
 	if err != nil {
 		return err
 	}
 	result, already, err := redeem(cmd, c, ticket, first, timeout)
-	if errors.Is(err, overlay.ErrStateInUse) {
+	if errors.Is(err, core.ErrStateInUse) {
 		return cli.Hint(err, "a gateway runs here that has joined with another ticket, or was revoked (meshd status); to replace it, stop it, move "+
 			textfmt.ShellWord(c.State)+" away and join with a new ticket; "+secondGateway)
 	}
 	// Seeds are the issuer's addresses in the ticket. If all are private, the issuer is probably behind a NAT.
 	// A wrong HTTPS_PROXY has its own hint in explainJoin.
-	if errors.Is(err, overlay.ErrNoPath) && allPrivate(ticket.Seeds()) && inputerr.CodeOf(err) != inputerr.ProxySetting {
+	if errors.Is(err, core.ErrNoPath) && allPrivate(ticket.Seeds()) && inputerr.CodeOf(err) != inputerr.ProxySetting {
 		return cli.Hint(err, fmt.Sprintf(`check that meshd runs there; if a router forwards a port to that gateway, `+
 			`put seeds: ["PUBLIC-ADDRESS:PORT"] into %s here, and join again`, cmp.Or(c.File, defaultLocations().config)))
 	}
@@ -100,20 +100,20 @@ func join(cmd *cobra.Command, p *paths, ticket overlay.Ticket, first overlay.Fir
 
 // redeem joins the mesh with a ticket. If the state directory has a gateway that joined with this ticket, redeem changes
 // nothing and sets already. first is set only for a ticket that admits a new organisation.
-func redeem(cmd *cobra.Command, c *conf.Config, ticket overlay.Ticket, first overlay.FirstGateway, timeout time.Duration) (_ overlay.JoinResult, already bool, _ error) {
-	existing, joined := overlay.Joined(overlay.OpenDir(c.State), ticket)
+func redeem(cmd *cobra.Command, c *conf.Config, ticket core.Ticket, first core.FirstGateway, timeout time.Duration) (_ core.JoinResult, already bool, _ error) {
+	existing, joined := core.Joined(core.OpenDir(c.State), ticket)
 	if joined && (first.Site == "" || first.Site == existing.Site) {
 		return existing, true, nil
 	}
 	ctx, cancel := context.WithTimeout(cmd.Context(), timeout)
 	defer cancel()
 	type answer struct {
-		overlay.JoinResult
+		core.JoinResult
 		err error
 	}
 	answered := make(chan answer, 1)
 	go func() { // ends with ctx at the latest
-		result, err := overlay.Join(ctx, overlay.OpenDir(c.State), ticket, overlay.JoinOptions{Port: c.Port, First: first, Seeds: c.Seeds, SeedNames: c.SeedNames})
+		result, err := core.Join(ctx, core.OpenDir(c.State), ticket, core.JoinOptions{Port: c.Port, First: first, Seeds: c.Seeds, SeedNames: c.SeedNames})
 		answered <- answer{result, err}
 	}()
 	var result answer
@@ -130,7 +130,7 @@ func redeem(cmd *cobra.Command, c *conf.Config, ticket overlay.Ticket, first ove
 
 // printJoined prints the result of a join, and the next command. already says that the gateway had joined before.
 // pooled says that the gateway's prefix is an address from a pool, for which the host needs no route.
-func printJoined(cmd *cobra.Command, p *paths, c *conf.Config, result overlay.JoinResult, already, pooled bool) {
+func printJoined(cmd *cobra.Command, p *paths, c *conf.Config, result core.JoinResult, already, pooled bool) {
 	w := cmd.OutOrStdout()
 	if already {
 		fmt.Fprint(w, "already ")
@@ -148,22 +148,22 @@ func printJoined(cmd *cobra.Command, p *paths, c *conf.Config, result overlay.Jo
 // warnUnrouted warns of granted prefixes that this host cannot serve. The user thus notices a mistyped prefix at once,
 // and not only later in meshd status. With device netstack (no TUN interface), it also prints the other warnings about the proxy.
 func warnUnrouted(cmd *cobra.Command, c *conf.Config, prefixes []netip.Prefix, gateway string) {
-	if c.Device == overlay.DeviceTUN {
+	if c.Device == core.DeviceTUN {
 		lans := c.Map.Behind(prefixes) // undoes the prefix mapping (1:1 NAT), which gives the prefixes that the host sees
-		warnings := lancheck.Warnings(lans, cmp.Or(c.Interface, overlay.DefaultInterface), gateway)
+		warnings := lancheck.Warnings(lans, cmp.Or(c.Interface, core.DefaultInterface), gateway)
 		printWarningBlock(cmd.ErrOrStderr(), warnings, false)
 	}
-	if c.Device == overlay.DeviceNetstack {
+	if c.Device == core.DeviceNetstack {
 		printWarningBlock(cmd.ErrOrStderr(), proxy.Warnings(c, prefixes), false)
 	}
 }
 
 // explainJoin is explain with a hint for an issuer that does not answer.
 func explainJoin(err error, p *paths) error {
-	if errors.Is(err, overlay.ErrNoPath) && inputerr.CodeOf(err) == inputerr.ProxySetting {
+	if errors.Is(err, core.ErrNoPath) && inputerr.CodeOf(err) == inputerr.ProxySetting {
 		return cli.Hint(err, "correct HTTPS_PROXY; if this site needs no proxy, unset it, and check that meshd runs there and that no firewall blocks UDP")
 	}
-	if errors.Is(err, overlay.ErrNoPath) || errors.Is(err, context.DeadlineExceeded) || isTimeout(err) {
+	if errors.Is(err, core.ErrNoPath) || errors.Is(err, context.DeadlineExceeded) || isTimeout(err) {
 		return cli.Hint(err, "check that meshd runs there (meshd status) and that no firewall blocks UDP to these addresses; "+
 			"a site that has only an HTTP proxy needs HTTPS_PROXY here, and relayTLS: 443 there")
 	}
@@ -173,7 +173,7 @@ func explainJoin(err error, p *paths) error {
 // firstFlags describe the first gateway of a new organisation. The ticket or the signed request of an organisation has
 // only its name and its limits, so the organisation chooses the site, name and prefixes of that gateway itself.
 type firstFlags struct {
-	overlay.FirstGateway
+	core.FirstGateway
 	prefixes []string
 }
 

@@ -12,7 +12,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/internal/text/plaintext"
 	"github.com/planetmesh/planetmesh/internal/text/textfmt"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // maxTicket bounds what is read from standard input: a ticket object of 8 KiB
@@ -21,19 +21,19 @@ const maxTicket = 32 << 10
 
 // readTicket reads standard input until it holds a complete ticket, so that a user who pastes
 // one need not end the input.
-func readTicket(cmd *cobra.Command) (overlay.Ticket, error) {
+func readTicket(cmd *cobra.Command) (core.Ticket, error) {
 	interactive := cli.IsTerminal(cmd.InOrStdin())
 	if interactive {
 		fmt.Fprintln(cmd.ErrOrStderr(), "paste the ticket, from pm1- to its end, and press Enter (three times to give up):")
 	}
-	return cli.AwaitInput(cmd, func(in io.Reader) (overlay.Ticket, error) {
+	return cli.AwaitInput(cmd, func(in io.Reader) (core.Ticket, error) {
 		return findTicket(in, interactive, func(missing error) { fmt.Fprintf(cmd.ErrOrStderr(), "not yet: %v\n", missing) })
 	})
 }
 
 // findTicket reads r until a ticket is complete or r ends. If the input is interactive, one empty line makes findTicket
 // call reportMissing with what the ticket still lacks, and two empty lines end the input.
-func findTicket(r io.Reader, interactive bool, reportMissing func(error)) (overlay.Ticket, error) {
+func findTicket(r io.Reader, interactive bool, reportMissing func(error)) (core.Ticket, error) {
 	var got []byte
 	chunk := make([]byte, 4<<10)
 	for {
@@ -43,9 +43,9 @@ func findTicket(r io.Reader, interactive bool, reportMissing func(error)) (overl
 		ended := errors.Is(err, io.EOF) || gaveUp
 		switch {
 		case err != nil && !ended:
-			return overlay.Ticket{}, fmt.Errorf("read ticket: %w", err)
+			return core.Ticket{}, fmt.Errorf("read ticket: %w", err)
 		case len(got) > maxTicket:
-			return overlay.Ticket{}, fmt.Errorf("standard input has more than %d bytes; want a ticket alone", maxTicket)
+			return core.Ticket{}, fmt.Errorf("standard input has more than %d bytes; want a ticket alone", maxTicket)
 		}
 		ticket, err := ticketIn(got)
 		if err == nil || ended {
@@ -58,26 +58,26 @@ func findTicket(r io.Reader, interactive bool, reportMissing func(error)) (overl
 }
 
 // ticketIn decodes the text that was read from standard input, and parses the ticket in it.
-func ticketIn(b []byte) (overlay.Ticket, error) {
+func ticketIn(b []byte) (core.Ticket, error) {
 	text, err := plaintext.Decode(b)
 	if err != nil {
-		return overlay.Ticket{}, fmt.Errorf("standard input: %w", err)
+		return core.Ticket{}, fmt.Errorf("standard input: %w", err)
 	}
 	if len(bytes.TrimSpace(text)) == 0 {
-		return overlay.Ticket{}, errors.New("standard input is empty; want a ticket")
+		return core.Ticket{}, errors.New("standard input is empty; want a ticket")
 	}
 	return parseTicket(string(text))
 }
 
 // ticketArgument reads a ticket from the command line.
-func ticketArgument(arg string) (overlay.Ticket, error) {
+func ticketArgument(arg string) (core.Ticket, error) {
 	if info, err := os.Stat(arg); err == nil && !info.IsDir() {
-		return overlay.Ticket{}, cli.Hint(fmt.Errorf("%s is a file; want the ticket itself, or - for standard input", arg), "meshd join - < "+textfmt.ShellWord(arg))
+		return core.Ticket{}, cli.Hint(fmt.Errorf("%s is a file; want the ticket itself, or - for standard input", arg), "meshd join - < "+textfmt.ShellWord(arg))
 	}
 	return parseTicket(arg)
 }
 
-func parseTicket(text string) (overlay.Ticket, error) {
-	ticket, err := overlay.ParseTicket(text)
+func parseTicket(text string) (core.Ticket, error) {
+	ticket, err := core.ParseTicket(text)
 	return ticket, cli.Hint(err, "copy the ticket again, or ask for a new one (meshd ticket on an issuer)")
 }

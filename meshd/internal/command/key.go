@@ -7,7 +7,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // identityKey is the output of meshd key.
@@ -26,7 +26,7 @@ func newKey() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			key, err := overlay.IdentityKey(overlay.OpenDir(c.State))
+			key, err := core.IdentityKey(core.OpenDir(c.State))
 			if err != nil {
 				return explain(err, &p)
 			}

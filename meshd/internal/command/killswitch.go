@@ -7,7 +7,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/planetmesh/planetmesh/internal/system/meshunit"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 func newKillSwitch() *cobra.Command {
@@ -24,7 +24,7 @@ network is up. A normal stop of the gateway and meshd cleanup remove the rules.`
 			// The rules are installed even if the configuration is invalid. The gateway does not start then, so the rules
 			// matter all the more. A successful load sets p.dir.
 			_, configErr := p.load()
-			installed, err := overlay.RestoreKillSwitch(overlay.OpenDir(cmp.Or(p.dir, p.state, defaultLocations().state)))
+			installed, err := core.RestoreKillSwitch(core.OpenDir(cmp.Or(p.dir, p.state, defaultLocations().state)))
 			switch {
 			case installed:
 				fmt.Fprintln(cmd.OutOrStdout(), "the kill switch is in force")

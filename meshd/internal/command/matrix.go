@@ -11,7 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 func newMatrix() *cobra.Command {
@@ -105,7 +105,7 @@ func parseHosts(name, text string) ([]netip.Addr, error) {
 }
 
 // printMatrix prints the round trip time from each gateway (the rows) to each other gateway (the columns).
-func printMatrix(w io.Writer, m overlay.Matrix, colour bool) {
+func printMatrix(w io.Writer, m core.Matrix, colour bool) {
 	t := new(table)
 	head := []string{"FROM \\ TO"}
 	for _, g := range m.Gateways {
@@ -119,7 +119,7 @@ func printMatrix(w io.Writer, m overlay.Matrix, colour bool) {
 }
 
 // printHostMatrix prints a row for each host and a column for each gateway, because there are more hosts than gateways.
-func printHostMatrix(w io.Writer, m overlay.HostMatrix, colour bool) {
+func printHostMatrix(w io.Writer, m core.HostMatrix, colour bool) {
 	t := new(table)
 	head := []string{"HOST \\ FROM"}
 	for _, g := range m.Gateways {
@@ -137,7 +137,7 @@ func printHostMatrix(w io.Writer, m overlay.HostMatrix, colour bool) {
 }
 
 // matrixRow returns the n table cells for row i of a matrix. A cell that another version of meshd has left out shows as unknown.
-func matrixRow(rows [][]overlay.MatrixCell, i, n int) []cell {
+func matrixRow(rows [][]core.MatrixCell, i, n int) []cell {
 	out := make([]cell, n)
 	for j := range out {
 		out[j] = styled("?", poor)
@@ -148,13 +148,13 @@ func matrixRow(rows [][]overlay.MatrixCell, i, n int) []cell {
 	return out
 }
 
-func matrixCell(c overlay.MatrixCell) cell {
+func matrixCell(c core.MatrixCell) cell {
 	switch c.State {
-	case overlay.CellSelf:
+	case core.CellSelf:
 		return styled("–", dim)
-	case overlay.CellDown:
+	case core.CellDown:
 		return styled("✗", bad)
-	case overlay.CellUp:
+	case core.CellUp:
 		shown := milliseconds(c.RTT)
 		if c.Relayed {
 			shown += "~"

@@ -14,7 +14,7 @@ import (
 	"github.com/planetmesh/planetmesh/meshd/internal/attach"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
 
@@ -138,7 +138,7 @@ func checkServerGrants(ctx context.Context, client *ctl.Client, file string, c *
 	return faults
 }
 
-func ungrantedServers(file string, c *conf.Config, self overlay.SelfStatus) (faults conf.Faults) {
+func ungrantedServers(file string, c *conf.Config, self core.SelfStatus) (faults conf.Faults) {
 	for _, o := range c.OpenVPN {
 		for _, p := range o.Prefixes {
 			if o.InPlace() && !conf.Covers(self.Granted, p) {

@@ -11,7 +11,7 @@ import (
 	"github.com/planetmesh/planetmesh/meshd/internal/attach"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 func TestHealthFailsWhileAServerInPlaceIsDown(t *testing.T) {
@@ -19,7 +19,7 @@ func TestHealthFailsWhileAServerInPlaceIsDown(t *testing.T) {
 	for _, inPlace := range []bool{true, false} {
 		var s ctl.Status
 		s.Self.Gateway = "gw-a"
-		s.Routes = []overlay.RouteStatus{{Prefix: lan, Local: true, Carrier: "gw-a"}}
+		s.Routes = []core.RouteStatus{{Prefix: lan, Local: true, Carrier: "gw-a"}}
 		s.Attachments = []attach.Status{{Name: "vpn", Mode: attach.ModeServer, State: attach.StateDown, InPlace: inPlace}}
 		if line, err := health(s, nil); (err != nil) != inPlace || !strings.Contains(fmt.Sprint(line, err), "server vpn is down") {
 			t.Errorf("in place %v: health says %q, %v", inPlace, line, err)
@@ -42,8 +42,8 @@ func TestPreviewNamesForwardingAndMissingGrants(t *testing.T) {
 		}
 	}
 	c := &conf.Config{OpenVPN: []conf.OpenVPN{o}}
-	without := ungrantedServers("f", c, overlay.SelfStatus{})
-	with := ungrantedServers("f", c, overlay.SelfStatus{Granted: pool})
+	without := ungrantedServers("f", c, core.SelfStatus{})
+	with := ungrantedServers("f", c, core.SelfStatus{Granted: pool})
 	if len(without) != 1 || with != nil {
 		t.Errorf("got %v without the grant, and %v with the grant", without, with)
 	}

@@ -14,7 +14,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/text/textfmt"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // paths holds the flags that locate the configuration, the state and the control socket. A command registers the flags
@@ -55,7 +55,7 @@ func (p *paths) load() (*conf.Config, error) {
 		// A state in the user's home implies an unprivileged user, who cannot create a TUN interface. Such a user gets the
 		// userspace network stack. A user with CAP_NET_ADMIN gives --state or --config.
 		if defaults != systemLocations && p.state == "" {
-			c.Device = overlay.DeviceNetstack
+			c.Device = core.DeviceNetstack
 		}
 	}
 	if err != nil {

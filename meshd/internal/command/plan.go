@@ -15,7 +15,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
 	"github.com/planetmesh/planetmesh/meshd/internal/orgfile"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // An organisation can be managed as a file: meshd export prints its desired state, meshd plan shows what an edited file
@@ -75,19 +75,19 @@ type planFlags struct {
 func (f *planFlags) add(cmd *cobra.Command) *cobra.Command {
 	cmd.Flags().BoolVar(&f.takeOver, "take-over", false, "sign although this issuer is no signer, after all signers are lost")
 	cmd.Flags().BoolVar(&f.newTickets, "new-tickets", false, "replace the open tickets of gateways that have not joined, and the expired tickets of pools")
-	cmd.Flags().DurationVar(&f.ttl, "ttl", overlay.DefaultTicketTTL, "how long the new tickets are valid")
+	cmd.Flags().DurationVar(&f.ttl, "ttl", core.DefaultTicketTTL, "how long the new tickets are valid")
 	cmd.Flags().Duration(confirmFlag, 0, "roll the file back unless meshd policy confirm runs within this time")
 	cmd.Flags().StringVar(&f.as, "as", "", "`NAME` of this working copy, such as ci (default USER@GATEWAY:DIRECTORY)")
 	return withJSON(cmd)
 }
 
 // options checks the flags, and returns them as the options for planning or applying file. name is the file's path.
-func (f planFlags) options(t *target, name string, file orgfile.File) (overlay.FileOptions, error) {
+func (f planFlags) options(t *target, name string, file orgfile.File) (core.FileOptions, error) {
 	within, err := confirmWithin(t.cmd)
 	if err == nil && f.ttl <= 0 {
 		err = cli.Usage(fmt.Errorf("--ttl %v: want a time above zero, such as 7d", f.ttl))
 	}
-	opts := overlay.FileOptions{Source: file.Source, Copy: f.as, ConfirmWithin: within, TakeOver: f.takeOver, NewTickets: f.newTickets, TTL: f.ttl}
+	opts := core.FileOptions{Source: file.Source, Copy: f.as, ConfirmWithin: within, TakeOver: f.takeOver, NewTickets: f.newTickets, TTL: f.ttl}
 	if f.as == "" {
 		opts.Copy = workingCopy(t.Self.Gateway, name)
 		opts.Origin = origin(name)
@@ -95,7 +95,7 @@ func (f planFlags) options(t *target, name string, file orgfile.File) (overlay.F
 	return opts, err
 }
 
-// origin returns the value of overlay.FileOptions.Origin: the name of the file, and the address of the SSH client if
+// origin returns the value of core.FileOptions.Origin: the name of the file, and the address of the SSH client if
 // there is one. The value tells apart administrators who share a login and a directory.
 func origin(file string) string {
 	name := filepath.Base(inputName(file))
@@ -117,23 +117,23 @@ func workingCopy(gateway, file string) string {
 
 // organisationPlan is the output of meshd plan and meshd apply.
 type organisationPlan struct {
-	Version     int                        `json:"version"`
-	Changes     []string                   `json:"changes"`
-	Connections []overlay.ConnectionChange `json:"connections,omitempty"`
-	Warnings    []string                   `json:"warnings,omitempty"`
-	Drift       []string                   `json:"drift,omitempty"`   // differences from the file that apply cannot remove
-	Outside     []string                   `json:"outside,omitempty"` // settings that the file cannot declare, such as phones
-	Missing     []string                   `json:"missing,omitempty"` // the changes since the file's base that the file would undo
-	Digest      string                     `json:"digest"`
+	Version     int                     `json:"version"`
+	Changes     []string                `json:"changes"`
+	Connections []core.ConnectionChange `json:"connections,omitempty"`
+	Warnings    []string                `json:"warnings,omitempty"`
+	Drift       []string                `json:"drift,omitempty"`   // differences from the file that apply cannot remove
+	Outside     []string                `json:"outside,omitempty"` // settings that the file cannot declare, such as phones
+	Missing     []string                `json:"missing,omitempty"` // the changes since the file's base that the file would undo
+	Digest      string                  `json:"digest"`
 
 	// Only apply sets these fields.
 	Tickets     []ctl.Ticket `json:"tickets,omitempty"`
 	Down        []string     `json:"down,omitempty"`
 	Unconfirmed bool         `json:"unconfirmed,omitempty"`
 
-	request ctl.NewFile      // the file and its options, as sent to the daemon
-	policy  overlay.Policy   // the policy before the changes
-	planned overlay.FilePlan // the daemon's plan, which the exported fields describe
+	request ctl.NewFile   // the file and its options, as sent to the daemon
+	policy  core.Policy   // the policy before the changes
+	planned core.FilePlan // the daemon's plan, which the exported fields describe
 }
 
 // makePlan reads an organisation file, has the issuer plan it, and describes the result. It changes nothing.
@@ -212,7 +212,7 @@ func compareFiles(cmd *cobra.Command, earlier, name string) error {
 	if err != nil {
 		return err
 	}
-	c, err := overlay.CompareFiles(cmd.Context(), before.OrganisationFile, after.OrganisationFile, before.Source, after.Source)
+	c, err := core.CompareFiles(cmd.Context(), before.OrganisationFile, after.OrganisationFile, before.Source, after.Source)
 	if err != nil {
 		return err
 	}

@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"github.com/planetmesh/planetmesh/meshd/internal/orgfile"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // The describe methods turn the issuer's plan for an organisation file (p.planned) into the lines that meshd plan and
@@ -69,7 +69,7 @@ func (p *organisationPlan) describeMembership() {
 		if t.Uses != 0 { // a reusable ticket
 			p.addChange("+ ticket for pool %s of site %s%s", t.Gateway, t.Site, when(t.Pooled, ": "+joinPrefixes(t.Prefixes)))
 		} else {
-			roles := overlay.Roles{Relay: t.Relay, Exit: t.Exit, Domains: t.Domains}
+			roles := core.Roles{Relay: t.Relay, Exit: t.Exit, Domains: t.Domains}
 			p.addChange("+ ticket for %s of site %s: %s", t.Gateway, t.Site, grantText(t.Prefixes, roles))
 		}
 	}
@@ -112,7 +112,7 @@ func (p *organisationPlan) describeDrift() {
 
 // removes reports whether the plan revokes a gateway.
 func (p *organisationPlan) removes(gateway string) bool {
-	return slices.ContainsFunc(p.planned.RevokedMembers, func(m overlay.Member) bool { return m.Gateway == gateway })
+	return slices.ContainsFunc(p.planned.RevokedMembers, func(m core.Member) bool { return m.Gateway == gateway })
 }
 
 func printPlan(w io.Writer, p *organisationPlan, _ bool) {
@@ -133,7 +133,7 @@ func printPlan(w io.Writer, p *organisationPlan, _ bool) {
 }
 
 // printConnections prints the connections whose new verdict equals allow.
-func printConnections(w io.Writer, all []overlay.ConnectionChange, allow bool) {
+func printConnections(w io.Writer, all []core.ConnectionChange, allow bool) {
 	var lines []string
 	for _, c := range all {
 		if c.Allow == allow {

@@ -9,7 +9,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // maxFlows bounds the verdicts that one meshd policy test asks for.
@@ -23,12 +23,12 @@ const maxFlows = 4096
 //
 // The flows use these addresses, and the overlay addresses, which are the gateways' own addresses in the mesh.
 // Together the flows match every rule of the policy that applies between src and dst.
-func flowsBetween(s ctl.Status, policy, src, dst string) (flows []overlay.Flow, _ error) {
+func flowsBetween(s ctl.Status, policy, src, dst string) (flows []core.Flow, _ error) {
 	var routes []netip.Prefix
 	for _, r := range s.Routes {
 		routes = append(routes, r.Prefix)
 	}
-	boundaries := overlay.PolicyBoundaries(policy, routes...)
+	boundaries := core.PolicyBoundaries(policy, routes...)
 	sources, sourceGateways, badSource := hostAddresses(s, boundaries, src)
 	destinations, destinationGateways, badDestination := hostAddresses(s, boundaries, dst)
 	if err := errors.Join(badSource, badDestination); err != nil {
@@ -44,7 +44,7 @@ func flowsBetween(s ctl.Status, policy, src, dst string) (flows []overlay.Flow, 
 			for _, to := range ends.to {
 				gatewayToItself := from == to && slices.Contains(sourceGateways, from)
 				if from.Is4() == to.Is4() && !gatewayToItself {
-					flows = append(flows, overlay.Flow{From: from, To: to})
+					flows = append(flows, core.Flow{From: from, To: to})
 				}
 			}
 			if len(flows) > maxFlows {
@@ -118,7 +118,7 @@ func unknownEndpoint(word string) error {
 }
 
 // longestRoute returns the longest prefix match for addr, or the zero value if no route contains addr.
-func longestRoute(s ctl.Status, addr netip.Addr) (longest overlay.RouteStatus) {
+func longestRoute(s ctl.Status, addr netip.Addr) (longest core.RouteStatus) {
 	for _, r := range s.Routes {
 		if r.Prefix.Contains(addr) && r.Prefix.Bits() > longest.Prefix.Bits() {
 			longest = r

@@ -7,13 +7,13 @@ import (
 	"testing"
 
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 func TestSiteStandsForEveryPartOfItsPrefixes(t *testing.T) {
 	var s ctl.Status
 	for prefix, site := range map[string]string{"10.1.0.0/24": "a", "10.2.0.0/16": "b", "10.2.0.0/24": "c", "10.9.0.7/32": "b", "fd00::/64": "b"} {
-		s.Routes = append(s.Routes, overlay.RouteStatus{Prefix: netip.MustParsePrefix(prefix), Site: site})
+		s.Routes = append(s.Routes, core.RouteStatus{Prefix: netip.MustParsePrefix(prefix), Site: site})
 	}
 	for _, tt := range []struct{ policy, src, dst, want string }{
 		{"", "a", "b", "10.1.0.1>10.2.1.0 10.1.0.1>10.9.0.7"},

@@ -13,7 +13,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // testedFlows is the output of meshd policy test. The embedded flow is the first denied flow, or the first flow if all are allowed.
@@ -24,8 +24,8 @@ type testedFlows struct {
 }
 
 type testedFlow struct {
-	overlay.Flow
-	overlay.Verdict
+	core.Flow
+	core.Verdict
 }
 
 // newPolicyVerdict is meshd policy test.
@@ -76,7 +76,7 @@ func testFlow(cmd *cobra.Command, client *ctl.Client, args []string, file string
 	if err != nil {
 		return none, cli.Usage(fmt.Errorf("%q: want two addresses or sites, a protocol, and a port up to 65535", strings.Join(args, " ")))
 	}
-	req := ctl.FlowTest{Flow: overlay.Flow{Protocol: args[2], Port: uint16(port)}}
+	req := ctl.FlowTest{Flow: core.Flow{Protocol: args[2], Port: uint16(port)}}
 	if cmd.Flags().Changed("file") {
 		draft, err := readPolicy(cmd, file)
 		if err != nil {
@@ -114,7 +114,7 @@ func testFlow(cmd *cobra.Command, client *ctl.Client, args []string, file string
 
 // inMesh translates a LAN address to the address that the ACL sees, and prints a note on w. The two differ if the
 // gateway maps its LAN to another prefix in the mesh (1:1 NAT). inMesh returns any other word unchanged.
-func inMesh(w io.Writer, m overlay.PrefixMap, word string) string {
+func inMesh(w io.Writer, m core.PrefixMap, word string) string {
 	addr, err := netip.ParseAddr(word)
 	addr = m.ToMesh(addr)
 	isMapped := err == nil && m.ToLAN(addr) != addr
@@ -126,7 +126,7 @@ func inMesh(w io.Writer, m overlay.PrefixMap, word string) string {
 }
 
 // flowsToTest returns at least one flow from SRC to DST. draft is nil for the policy in effect.
-func flowsToTest(cmd *cobra.Command, client *ctl.Client, draft *ctl.Text, src, dst string) ([]overlay.Flow, error) {
+func flowsToTest(cmd *cobra.Command, client *ctl.Client, draft *ctl.Text, src, dst string) ([]core.Flow, error) {
 	s, err := client.Status(cmd.Context())
 	if err != nil {
 		return nil, err
@@ -135,7 +135,7 @@ func flowsToTest(cmd *cobra.Command, client *ctl.Client, draft *ctl.Text, src, d
 	from, srcErr := netip.ParseAddr(src)
 	to, dstErr := netip.ParseAddr(dst)
 	if srcErr == nil && dstErr == nil {
-		return []overlay.Flow{{From: from, To: to}}, nil
+		return []core.Flow{{From: from, To: to}}, nil
 	}
 	// The sample addresses of a site depend on the prefixes in the rules.
 	if draft == nil {
@@ -162,7 +162,7 @@ func printVerdicts(w io.Writer, result testedFlows, _ bool) {
 	}
 }
 
-func printVerdict(w io.Writer, v overlay.Verdict) {
+func printVerdict(w io.Writer, v core.Verdict) {
 	verdict, why := "denied", printable(v.Rule)
 	if v.Allow {
 		verdict = "allowed"

@@ -13,7 +13,7 @@ import (
 	"github.com/planetmesh/planetmesh/meshd/internal/attach"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
 	"github.com/planetmesh/planetmesh/meshd/internal/routeset"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // checkGolden compares what write writes with a file in testdata.
@@ -28,41 +28,41 @@ var now = time.Date(2026, 5, 1, 12, 0, 0, 0, time.UTC)
 
 // newStatusOfMany is a status with one peer in every state.
 func newStatusOfMany() ctl.Status {
-	peer := func(site string, state overlay.PeerState) overlay.PeerStatus {
-		return overlay.PeerStatus{
+	peer := func(site string, state core.PeerState) core.PeerStatus {
+		return core.PeerStatus{
 			Gateway: "gw-" + site, Site: site, ID: strings.Repeat("0", 30) + site, State: state,
 			Since: now.Add(-90 * time.Minute), MTU: 1420,
 		}
 	}
-	up := peer("20", overlay.PeerUp)
+	up := peer("20", core.PeerUp)
 	up.Path, up.RTT, up.RxBytes, up.TxBytes = netip.MustParseAddrPort("10.4.0.91:17946"), 23400*time.Microsecond, 3_400_000_000, 999
-	lossy := peer("30", overlay.PeerUp)
+	lossy := peer("30", core.PeerUp)
 	lossy.Path, lossy.RTT, lossy.Loss, lossy.Relayed = netip.MustParseAddrPort("[2001:db8::92]:17946"), 156*time.Millisecond, 0.25, true
-	unreachable := peer("40", overlay.PeerUnreachable)
+	unreachable := peer("40", core.PeerUnreachable)
 	unreachable.Path = netip.MustParseAddrPort("10.4.0.93:17946")
-	known := peer("50", overlay.PeerKnown)
+	known := peer("50", core.PeerKnown)
 	known.Since, known.MTU = time.Time{}, 0
-	hostile := peer("80", overlay.PeerRevoked)
+	hostile := peer("80", core.PeerRevoked)
 	hostile.Gateway = "gw\x1b[2J"
-	return ctl.Status{Status: overlay.Status{
-		Version: overlay.StatusVersion,
+	return ctl.Status{Status: core.Status{
+		Version: core.StatusVersion,
 		Time:    now,
-		Mesh:    overlay.MeshStatus{Name: "planet", ID: strings.Repeat("0123456789abcdef", 4)},
-		Self: overlay.SelfStatus{
+		Mesh:    core.MeshStatus{Name: "planet", ID: strings.Repeat("0123456789abcdef", 4)},
+		Self: core.SelfStatus{
 			Gateway: "gw-10", Site: "10", Overlay: netip.MustParseAddr("fd12::1"), Interface: "pm0", Port: 17946, MTU: 1420,
 			Cipher:    "avx2",
 			Endpoints: []netip.AddrPort{netip.MustParseAddrPort("10.4.0.90:17946"), netip.MustParseAddrPort("[2001:db8::90]:17946")},
-			Routes: []overlay.Route{
+			Routes: []core.Route{
 				{Prefix: netip.MustParsePrefix("192.168.10.0/24")},
 				{Prefix: netip.MustParsePrefix("2001:db8:10::/64"), Priority: 100},
 			},
 			NotAfter: now.Add(15*24*time.Hour + 5*time.Hour), Started: now.Add(-26 * time.Hour), Issuer: true,
 		},
-		Peers: []overlay.PeerStatus{up, lossy, unreachable, known, peer("60", overlay.PeerLeft), peer("70", overlay.PeerExpired), hostile},
-		Conflicts: []overlay.ConflictStatus{
+		Peers: []core.PeerStatus{up, lossy, unreachable, known, peer("60", core.PeerLeft), peer("70", core.PeerExpired), hostile},
+		Conflicts: []core.ConflictStatus{
 			{Prefix: netip.MustParsePrefix("192.168.20.0/24"), Winner: "20", Loser: "30", Reason: "lower grant number"},
 		},
-		Refused:  []overlay.RefusedStatus{{Prefix: netip.MustParsePrefix("192.168.40.0/24"), Gateway: "gw-40", Reason: "collides with 192.168.40.0/24 on eth1 of this host"}},
+		Refused:  []core.RefusedStatus{{Prefix: netip.MustParsePrefix("192.168.40.0/24"), Gateway: "gw-40", Reason: "collides with 192.168.40.0/24 on eth1 of this host"}},
 		Warnings: []string{"ipv6 is switched off on this host"},
 	}}
 }
@@ -92,31 +92,31 @@ func TestStatusForPeople(t *testing.T) {
 	checkGolden(t, "status", func(w io.Writer) { printStatus(w, s, nil, false) })
 	checkGolden(t, "status-colour", func(w io.Writer) { printStatus(w, s, nil, true) })
 	checkGolden(t, "status-alone", func(w io.Writer) {
-		printStatus(w, ctl.Status{Status: overlay.Status{Time: now, Mesh: s.Mesh, Self: overlay.SelfStatus{Gateway: "gw-10", Site: "10", Overlay: s.Self.Overlay, Port: 17946, MTU: 1420}}}, nil, false)
+		printStatus(w, ctl.Status{Status: core.Status{Time: now, Mesh: s.Mesh, Self: core.SelfStatus{Gateway: "gw-10", Site: "10", Overlay: s.Self.Overlay, Port: 17946, MTU: 1420}}}, nil, false)
 	})
 }
 
 func TestRelayedPairsAreNamedMostFirst(t *testing.T) {
-	var pairs []overlay.RelayStatus
+	var pairs []core.RelayStatus
 	for i := range 7 {
-		pairs = append(pairs, overlay.RelayStatus{From: "gw-a", To: "gw-" + string(rune('b'+i)), Bytes: uint64(i) << 20})
+		pairs = append(pairs, core.RelayStatus{From: "gw-a", To: "gw-" + string(rune('b'+i)), Bytes: uint64(i) << 20})
 	}
 	want := "6.3 MB for gw-a to gw-h, 5.2 MB for gw-a to gw-g, 4.2 MB for gw-a to gw-f, 3.1 MB for gw-a to gw-e, 2.1 MB for gw-a to gw-d, and 2 more"
 	if got := relaySummary(pairs); got != want {
 		t.Errorf("got  %s\nwant %s", got, want)
 	}
-	if got := pathOf(overlay.PeerStatus{Path: netip.MustParseAddrPort("192.0.2.3:1"), Relayed: true, Relay: "gw-3"}); got != "through gw-3" {
+	if got := pathOf(core.PeerStatus{Path: netip.MustParseAddrPort("192.0.2.3:1"), Relayed: true, Relay: "gw-3"}); got != "through gw-3" {
 		t.Errorf("path %q", got)
 	}
 }
 
 func TestStatusNamesMeteredGateways(t *testing.T) {
-	peers := []overlay.PeerStatus{{Gateway: "gw-a"}, {Gateway: "gw-b", Metered: true}}
-	for want, s := range map[string]overlay.Status{
+	peers := []core.PeerStatus{{Gateway: "gw-a"}, {Gateway: "gw-b", Metered: true}}
+	for want, s := range map[string]core.Status{
 		"":                   {Peers: peers[:1]},
-		"this gateway, gw-b": {Self: overlay.SelfStatus{Metered: true}, Peers: peers},
+		"this gateway, gw-b": {Self: core.SelfStatus{Metered: true}, Peers: peers},
 		"this gateway; upgrade gw-a: older releases ignore the setting": {
-			Self: overlay.SelfStatus{Metered: true, MeteredIgnoredBy: []string{"gw-a"}}, Peers: peers[:1],
+			Self: core.SelfStatus{Metered: true, MeteredIgnoredBy: []string{"gw-a"}}, Peers: peers[:1],
 		},
 	} {
 		if got := meteredLine(s); got != want {
@@ -127,7 +127,7 @@ func TestStatusNamesMeteredGateways(t *testing.T) {
 
 func TestForwardedPortForPeople(t *testing.T) {
 	router, outer := netip.MustParseAddr("192.168.1.1"), netip.MustParseAddrPort("203.0.113.10:17946")
-	for want, m := range map[string]overlay.PortMappingStatus{
+	for want, m := range map[string]core.PortMappingStatus{
 		"from 203.0.113.10:17946 by router 192.168.1.1 (pcp), 59m00s left": {Router: router, Method: "pcp", External: outer, Until: now.Add(59 * time.Minute)},
 		"from 203.0.113.10:17946 by router 192.168.1.1 (upnp)":             {Router: router, Method: "upnp", External: outer},
 		"not needed: this host has a public address":                       {Why: "not needed: this host has a public address"},
@@ -148,7 +148,7 @@ func TestWatchedStatusShowsRates(t *testing.T) {
 	after.Time = now.Add(2 * time.Second)
 	after.Peers[0].RxBytes += 5_000_000
 	after.Peers[0].TxBytes = 500 // the session began again
-	after.Peers = append(after.Peers, overlay.PeerStatus{Gateway: "gw-new", Site: "90", ID: "new", State: overlay.PeerUp})
+	after.Peers = append(after.Peers, core.PeerStatus{Gateway: "gw-new", Site: "90", ID: "new", State: core.PeerUp})
 	checkGolden(t, "status-watch", func(w io.Writer) { printStatus(w, after, &before, false) })
 }
 
@@ -197,7 +197,7 @@ func TestRoutesForPeople(t *testing.T) {
 	s := newStatusOfMany()
 	checkGolden(t, "routes", func(w io.Writer) {
 		printRoutes(w, ctl.Routes{
-			Routes: []overlay.RouteStatus{
+			Routes: []core.RouteStatus{
 				{Prefix: netip.MustParsePrefix("192.168.10.0/24"), Site: "10", Gateway: "gw-10", Local: true, Why: "announced here"},
 				{Prefix: netip.MustParsePrefix("192.168.20.0/24"), Site: "20", Gateway: "gw-20", Standby: []string{"gw-20-2", "gw-20-3"}, Why: "lowest priority value"},
 			},
@@ -208,30 +208,30 @@ func TestRoutesForPeople(t *testing.T) {
 }
 
 func TestMatrixForPeople(t *testing.T) {
-	gateways := []overlay.MatrixGateway{{Gateway: "gw-10", Site: "10"}, {Gateway: "gw-20", Site: "20"}, {Gateway: "gw-30", Site: "30"}}
-	self := overlay.MatrixCell{State: overlay.CellSelf}
-	up := func(d time.Duration) overlay.MatrixCell { return overlay.MatrixCell{State: overlay.CellUp, RTT: d} }
+	gateways := []core.MatrixGateway{{Gateway: "gw-10", Site: "10"}, {Gateway: "gw-20", Site: "20"}, {Gateway: "gw-30", Site: "30"}}
+	self := core.MatrixCell{State: core.CellSelf}
+	up := func(d time.Duration) core.MatrixCell { return core.MatrixCell{State: core.CellUp, RTT: d} }
 	relayed := up(250 * time.Millisecond)
 	relayed.Relayed = true
-	down, unknown := overlay.MatrixCell{State: overlay.CellDown}, overlay.MatrixCell{State: overlay.CellUnknown}
+	down, unknown := core.MatrixCell{State: core.CellDown}, core.MatrixCell{State: core.CellUnknown}
 	checkGolden(t, "matrix", func(w io.Writer) {
-		printMatrix(w, overlay.Matrix{Gateways: gateways, Cells: [][]overlay.MatrixCell{
+		printMatrix(w, core.Matrix{Gateways: gateways, Cells: [][]core.MatrixCell{
 			{self, up(420 * time.Microsecond), relayed},
 			{up(23400 * time.Microsecond), self, down},
 			{unknown, unknown, self},
 		}}, false)
 	})
 	checkGolden(t, "matrix-hosts", func(w io.Writer) {
-		printHostMatrix(w, overlay.HostMatrix{
+		printHostMatrix(w, core.HostMatrix{
 			Gateways: gateways,
 			Hosts:    []netip.Addr{netip.MustParseAddr("192.168.20.101"), netip.MustParseAddr("2001:db8:10::65")},
-			Cells:    [][]overlay.MatrixCell{{up(time.Millisecond), down}, {up(2 * time.Second), unknown}}, // the third row was left out
+			Cells:    [][]core.MatrixCell{{up(time.Millisecond), down}, {up(2 * time.Second), unknown}}, // the third row was left out
 		}, false)
 	})
 }
 
 func TestProbesForPeople(t *testing.T) {
-	answered := overlay.PingResult{
+	answered := core.PingResult{
 		Gateway: "gw-20", Site: "20", Path: netip.MustParseAddrPort("10.4.0.91:17946"),
 		PathRTT: 10 * time.Millisecond, RTT: 12 * time.Millisecond, Via: "data",
 	}
@@ -242,7 +242,7 @@ func TestProbesForPeople(t *testing.T) {
 		for n, probe := range []ctl.Probe{
 			{PingResult: answered},
 			{PingResult: relayed},
-			{PingResult: overlay.PingResult{Gateway: "gw-30"}, Error: "no path\x07"},
+			{PingResult: core.PingResult{Gateway: "gw-30"}, Error: "no path\x07"},
 		} {
 			printProbe(w, n+1, probe)
 			total.add(probe)
@@ -290,7 +290,7 @@ func TestShellWordSurvivesAShell(t *testing.T) {
 }
 
 func TestLossOfARelayNamesThePairsOfOtherGateways(t *testing.T) {
-	m := overlay.Matrix{Gateways: []overlay.MatrixGateway{{Gateway: "a"}, {Gateway: "b"}}, Cells: [][]overlay.MatrixCell{{{}, {Relayed: true}}, {{}, {}}}}
+	m := core.Matrix{Gateways: []core.MatrixGateway{{Gateway: "a"}, {Gateway: "b"}}, Cells: [][]core.MatrixCell{{{}, {Relayed: true}}, {{}, {}}}}
 	if got := strings.Join(relayLoss(m, nil), " "); !strings.Contains(got, "a with b. No other gateway relays") {
 		t.Error(got)
 	}
@@ -299,7 +299,7 @@ func TestLossOfARelayNamesThePairsOfOtherGateways(t *testing.T) {
 func TestPeerTableShowsOnlyOtherVersions(t *testing.T) {
 	for theirs, want := range map[string]bool{software(): false, "meshd 0.3.0": true} {
 		var out strings.Builder
-		s := overlay.Status{Peers: []overlay.PeerStatus{{Gateway: "b", Software: theirs}}}
+		s := core.Status{Peers: []core.PeerStatus{{Gateway: "b", Software: theirs}}}
 		peerTable(ctl.Status{Status: s}, nil).print(&out, false)
 		if strings.Contains(out.String(), "SOFTWARE") != want || strings.Contains(out.String(), theirs) != want {
 			t.Error(out.String())

@@ -10,7 +10,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 func newRecover() *cobra.Command {
@@ -60,13 +60,13 @@ func checkRecover(t *target, req ctl.RecoverRequest) (_ change, err error) {
 	for _, o := range plan.Organisations {
 		fmt.Fprintln(out, "organisation", organisationSummary(o))
 	}
-	var done overlay.Recovery
+	var done core.Recovery
 	return change{
 		effects: recoveryEffects(t, req, plan),
 		act: func() (err error) {
 			// The next secret is printed before it takes effect. A secret that was never shown would make later recovery impossible.
 			req.Plan = plan.Plan
-			req.Next = overlay.NewRecoverySecret().Reveal()
+			req.Next = core.NewRecoverySecret().Reveal()
 			if _, err := fmt.Fprintf(out, "\nNEXT RECOVERY SECRET, shown this once and stored nowhere:\n\n  %s\n\n", req.Next); err != nil {
 				return err
 			}
@@ -92,7 +92,7 @@ func (t *target) otherGateways(names []string) (out []string) {
 	return out
 }
 
-func recoveryEffects(t *target, req ctl.RecoverRequest, plan overlay.Recovery) []string {
+func recoveryEffects(t *target, req ctl.RecoverRequest, plan core.Recovery) []string {
 	after := issuerNames(plan.Members)
 	// demoted are the present issuers that stay members but lose that role.
 	demoted := slices.DeleteFunc(t.otherIssuers(), func(name string) bool { return slices.Contains(after, name) || slices.Contains(req.Without, name) })
@@ -109,7 +109,7 @@ func recoveryEffects(t *target, req ctl.RecoverRequest, plan overlay.Recovery) [
 	}
 }
 
-func recoveryReport(req ctl.RecoverRequest, done overlay.Recovery) string {
+func recoveryReport(req ctl.RecoverRequest, done core.Recovery) string {
 	issuers := issuerNames(done.Members)
 	// Behind are the members that have not switched to the new root CA. The report suggests another issuer if this
 	// gateway is the only issuer, or if an issuer is among those members.
@@ -134,7 +134,7 @@ func membersBehind(what string, names []string, req ctl.RecoverRequest) string {
 	return when(len(names) > 0, fmt.Sprintf("%s: %s; %s", what, strings.Join(names, ", "), fate))
 }
 
-func issuerNames(members []overlay.Member) (names []string) {
+func issuerNames(members []core.Member) (names []string) {
 	for _, m := range members {
 		if m.Issuer {
 			names = append(names, m.Gateway)

@@ -9,7 +9,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/internal/text/textfmt"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // checkRemoveOrganisation prepares meshd remove --org, which needs the root CA key.
@@ -26,10 +26,10 @@ func checkRemoveOrganisation(t *target, name string, unseen bool) (change, error
 		return change{}, cli.Hint(fmt.Errorf("%s is the organisation of this gateway", name), "meshd organisations lists the others")
 	}
 	// Writing the signing request checks the name, and changes nothing.
-	if _, err := ctl.Request.Do(ctx, t.client, overlay.PaperRequest{Organisation: overlay.Organisation{Name: name}, Remove: true}); err != nil {
+	if _, err := ctl.Request.Do(ctx, t.client, core.PaperRequest{Organisation: core.Organisation{Name: name}, Remove: true}); err != nil {
 		return change{}, cli.Hint(err, "meshd organisations lists them")
 	}
-	theirs := func(p overlay.PeerStatus) bool { return p.Organisation == name }
+	theirs := func(p core.PeerStatus) bool { return p.Organisation == name }
 	gateways := strings.Join(gatewayNames(filterPeers(t.Status, theirs)), ", ")
 	report := name + " is removed"
 	if gateways == "" && !unseen {

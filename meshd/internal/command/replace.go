@@ -11,7 +11,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 func newReplace() *cobra.Command {
@@ -87,7 +87,7 @@ func createSoleTicket(ctx context.Context, client *ctl.Client, req ctl.TicketReq
 }
 
 // replacementEffects tells the operator what happens to the old machine, machines[0], and what to copy from it.
-func replacementEffects(t *target, machines []overlay.Member, policy overlay.Policy) []string {
+func replacementEffects(t *target, machines []core.Member, policy core.Policy) []string {
 	old := machines[0]
 	state := "does not answer now; if it returns, it forwards"
 	if isUp(t.Status, old.Gateway) {
@@ -109,7 +109,7 @@ func replacementEffects(t *target, machines []overlay.Member, policy overlay.Pol
 
 // issuerReplacementEffects returns the additional warnings for replacing an issuer. A ticket passes on neither the issuing
 // key nor the right to sign the document, and the old machine keeps both.
-func (t *target) issuerReplacementEffects(gateway string, policy overlay.Policy) []string {
+func (t *target) issuerReplacementEffects(gateway string, policy core.Policy) []string {
 	effects := []string{
 		"The new gateway is not an issuer until: " + addIssuerCommand(t.Status),
 		when(len(policy.Signers) > 0, "The new issuer is not a signer until you run meshd issuer add "+gateway+" on a signer."),
@@ -126,7 +126,7 @@ func issuerEffectsOfTicket(cmd *cobra.Command, p *paths, ticket ctl.Ticket) []st
 	if _, replaces := replacedMember(ticket); !replaces {
 		return nil
 	}
-	var policy overlay.Policy
+	var policy core.Policy
 	t, err := newTarget(cmd, p)
 	if err == nil {
 		policy, err = t.currentPolicy()
@@ -142,10 +142,10 @@ func issuerEffectsOfTicket(cmd *cobra.Command, p *paths, ticket ctl.Ticket) []st
 
 // replacedMember returns the member that a machine replaces when it joins with the ticket t, and whether there is such a
 // member. A reusable ticket replaces no member.
-func replacedMember(t ctl.Ticket) (overlay.Member, bool) {
-	i := slices.IndexFunc(t.Existing, func(m overlay.Member) bool { return m.Gateway == t.Gateway })
+func replacedMember(t ctl.Ticket) (core.Member, bool) {
+	i := slices.IndexFunc(t.Existing, func(m core.Member) bool { return m.Gateway == t.Gateway })
 	if i < 0 || t.Uses != 0 {
-		return overlay.Member{}, false
+		return core.Member{}, false
 	}
 	return t.Existing[i], true
 }

@@ -7,23 +7,23 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // meshGateways returns this gateway, followed by its peers that are not revoked.
-func meshGateways(s ctl.Status) []overlay.PeerStatus {
-	self := overlay.PeerStatus{
+func meshGateways(s ctl.Status) []core.PeerStatus {
+	self := core.PeerStatus{
 		Gateway: s.Self.Gateway, Site: s.Self.Site, ID: s.Self.ID, Organisation: s.Self.Organisation, Overlay: s.Self.Overlay,
 		Issuer: s.Self.Issuer, Ephemeral: s.Self.Ephemeral,
 	}
-	return slices.Insert(filterPeers(s, func(p overlay.PeerStatus) bool { return p.State != overlay.PeerRevoked }), 0, self)
+	return slices.Insert(filterPeers(s, func(p core.PeerStatus) bool { return p.State != core.PeerRevoked }), 0, self)
 }
 
 // resolver translates between the names of sites and gateways, so that a command takes either. For example, meshd issuer
 // add lagos means the only gateway of the site lagos. If a name is both a site and a gateway, it means the kind that the
 // command needs. An unknown name is returned unchanged, and the daemon refuses it.
 type resolver struct {
-	known []overlay.PeerStatus
+	known []core.PeerStatus
 	own   string // the organisation of this gateway
 }
 
@@ -31,10 +31,10 @@ type resolver struct {
 func meshResolver(s ctl.Status) resolver { return resolver{meshGateways(s), s.Self.Organisation} }
 
 // memberResolver knows the permanent members of an issuer, also those that have never run.
-func memberResolver(members []overlay.Member) (r resolver) {
+func memberResolver(members []core.Member) (r resolver) {
 	for _, m := range members {
 		if !m.Ephemeral {
-			r.known = append(r.known, overlay.PeerStatus{Gateway: m.Gateway, Site: m.Site})
+			r.known = append(r.known, core.PeerStatus{Gateway: m.Gateway, Site: m.Site})
 		}
 	}
 	return r

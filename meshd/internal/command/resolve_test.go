@@ -4,11 +4,11 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 func TestResolverTakesSitesAndGateways(t *testing.T) {
-	r := resolver{known: []overlay.PeerStatus{
+	r := resolver{known: []core.PeerStatus{
 		{Gateway: "a1", Site: "a", ID: "1"},
 		{Gateway: "a2", Site: "a", ID: "2"},
 		{Gateway: "a1", Site: "x-lab", ID: "3", Organisation: "x"},

@@ -9,7 +9,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // A signed policy spreads from the issuer to the other gateways by gossip. Each gateway first accepts the policy, and
@@ -37,7 +37,7 @@ const (
 // awaitPolicy waits until every running gateway of the organisation has the policy and the signer list of this gateway.
 // It returns the gateways that lack them and are down. strictFix goes into the hint if a running gateway does not accept them.
 func (t *target) awaitPolicy(strictFix string) (down []string, _ error) {
-	return t.awaitRollout(strictFix, func(_ ctl.Status, p overlay.Policy) []string { return runningWithout(p) })
+	return t.awaitRollout(strictFix, func(_ ctl.Status, p core.Policy) []string { return runningWithout(p) })
 }
 
 // awaitSignature is awaitPolicy after this gateway has signed a policy. It also waits for the gateways that have the
@@ -47,7 +47,7 @@ func (t *target) awaitSignature() (down []string, _ error) {
 	if err != nil {
 		return down, err
 	}
-	var current overlay.Policy
+	var current core.Policy
 	err = t.await(installWait, func(s ctl.Status) error {
 		p, err := ctl.Policy.Do(t.cmd.Context(), t.client, ctl.None{})
 		current = p
@@ -65,7 +65,7 @@ func (t *target) awaitSignature() (down []string, _ error) {
 }
 
 // withoutSignature returns the running gateways that lack the policy, its signer list or its latest signature.
-func withoutSignature(s ctl.Status, p overlay.Policy) []string {
+func withoutSignature(s ctl.Status, p core.Policy) []string {
 	// Behind are the gateways that do not enforce this version yet. Those that are installing it have the signature already.
 	names := slices.DeleteFunc(answering(s, p.Behind), func(name string) bool { return slices.Contains(p.Installing, name) })
 	names = append(names, runningWithout(p)...)
@@ -74,7 +74,7 @@ func withoutSignature(s ctl.Status, p overlay.Policy) []string {
 }
 
 // stillInstalling returns the running gateways that have the policy and do not enforce it yet.
-func stillInstalling(s ctl.Status, p overlay.Policy) []string {
+func stillInstalling(s ctl.Status, p core.Policy) []string {
 	names := answering(s, p.Installing)
 	if p.Pending { // this gateway is still installing the rules too
 		names = append(names, s.Self.Gateway)
@@ -85,15 +85,15 @@ func stillInstalling(s ctl.Status, p overlay.Policy) []string {
 // answering returns the gateways in names that belong to this organisation and are up, or answer probes although their
 // tunnel is blocked.
 func answering(s ctl.Status, names []string) []string {
-	return gatewayNames(filterPeers(s, func(peer overlay.PeerStatus) bool {
-		answers := peer.State == overlay.PeerUp || peer.Blocked
+	return gatewayNames(filterPeers(s, func(peer core.PeerStatus) bool {
+		answers := peer.State == core.PeerUp || peer.Blocked
 		return answers && peer.Organisation == s.Self.Organisation && slices.Contains(names, peer.Gateway)
 	}))
 }
 
 // awaitRollout polls the policy for up to rolloutWait, until pending returns no gateway. It returns the gateways that
 // lack the policy and are down. strictFix goes into the hint after a timeout.
-func (t *target) awaitRollout(strictFix string, pending func(ctl.Status, overlay.Policy) []string) (down []string, _ error) {
+func (t *target) awaitRollout(strictFix string, pending func(ctl.Status, core.Policy) []string) (down []string, _ error) {
 	err := t.await(rolloutWait, func(s ctl.Status) error {
 		p, err := ctl.Policy.Do(t.cmd.Context(), t.client, ctl.None{})
 		down = p.Down
@@ -109,7 +109,7 @@ func (t *target) awaitRollout(strictFix string, pending func(ctl.Status, overlay
 
 // runningWithout returns the running gateways that lack a policy or its signer list.
 // Differing are all gateways with other rules or signers than this gateway, and Down is the part that does not answer.
-func runningWithout(p overlay.Policy) []string {
+func runningWithout(p core.Policy) []string {
 	return slices.DeleteFunc(slices.Clone(p.Differing), func(name string) bool { return slices.Contains(p.Down, name) })
 }
 

@@ -17,7 +17,7 @@ import (
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 	"github.com/planetmesh/planetmesh/meshd/internal/daemon"
 	"github.com/planetmesh/planetmesh/meshd/internal/systemd"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // gcPercent replaces the default GOGC of 100, to save memory. Most of the heap is buffer space for the largest packets.
@@ -67,7 +67,7 @@ an ordinary user without --state and without a configuration.`,
 			if err != nil {
 				return err
 			}
-			if c.Device == overlay.DeviceTUN && c.Datapath != overlay.DatapathWireGuardGo && os.Getenv("GOGC") == "" {
+			if c.Device == core.DeviceTUN && c.Datapath != core.DatapathWireGuardGo && os.Getenv("GOGC") == "" {
 				debug.SetGCPercent(startGCPercent)
 				lowerGCPercent := time.AfterFunc(startTime, func() { debug.SetGCPercent(gcPercent) })
 				defer lowerGCPercent.Stop()
@@ -117,7 +117,7 @@ func runDaemon(ctx context.Context, service *systemd.Service, p paths, flags run
 	return daemon.New(daemon.Config{
 		Initial:  c,
 		Load:     func() (*conf.Config, error) { return flags.load(p) },
-		Store:    overlay.OpenDir(c.State),
+		Store:    core.OpenDir(c.State),
 		RunDir:   p.run,
 		Software: software(),
 		Hint:     func(err error) string { return hintFor(err, &p) },
@@ -142,8 +142,8 @@ func (f runFlags) load(p paths) (*conf.Config, error) {
 	}
 	// A leaf has no TUN interface, so its default device is netstack, the userspace network stack.
 	if c.File == "" && f.device == "" {
-		if member, _ := overlay.Existing(overlay.OpenDir(c.State)); member.Leaf {
-			c.Device = overlay.DeviceNetstack
+		if member, _ := core.Existing(core.OpenDir(c.State)); member.Leaf {
+			c.Device = core.DeviceNetstack
 		}
 	}
 	return c, f.apply(c)
@@ -151,9 +151,9 @@ func (f runFlags) load(p paths) (*conf.Config, error) {
 
 // applyDevice applies --device and --proxy.
 func (f runFlags) applyDevice(c *conf.Config) (err error) {
-	switch device := overlay.DeviceKind(f.device); {
+	switch device := core.DeviceKind(f.device); {
 	case device == "" || device == c.Device: // the configured device stays
-	case device != overlay.DeviceTUN && device != overlay.DeviceNetstack && device != overlay.DeviceNone:
+	case device != core.DeviceTUN && device != core.DeviceNetstack && device != core.DeviceNone:
 		return cli.Usage(fmt.Errorf("--device %q; want tun, netstack or none", f.device))
 	case len(c.OpenVPN)+len(c.WireGuard) > 0 || !c.Proxies.IsZero(): // these keys were validated for the configured device
 		return cli.Usage(fmt.Errorf("--device %s: %s has keys that need device: %s", device, c.File, c.Device))
@@ -166,7 +166,7 @@ func (f runFlags) applyDevice(c *conf.Config) (err error) {
 	if c.Proxies.Listen, err = conf.ParseListen(f.proxy); err != nil {
 		return cli.Usage(fmt.Errorf("--proxy %q; want %s", f.proxy, conf.WantListen))
 	}
-	if c.Device != overlay.DeviceNetstack {
+	if c.Device != core.DeviceNetstack {
 		return cli.Usage(fmt.Errorf("--proxy does not work with device %s; add --device netstack", c.Device))
 	}
 	return nil
@@ -179,7 +179,7 @@ func (f runFlags) applyMetrics(c *conf.Config) (err error) {
 			return cli.Usage(fmt.Errorf("--metrics %q; want %s", f.metrics, conf.WantMetrics))
 		}
 	}
-	if c.Metrics.OnOverlay() && c.Device == overlay.DeviceNone {
+	if c.Metrics.OnOverlay() && c.Device == core.DeviceNone {
 		return cli.Usage(fmt.Errorf("metrics %v: there is no overlay address with device none; use --metrics %d", c.Metrics, c.Metrics.Port))
 	}
 	return nil
@@ -190,9 +190,9 @@ func (f runFlags) apply(c *conf.Config) error {
 	if err := cmp.Or(f.applyDevice(c), f.applyMetrics(c)); err != nil {
 		return err
 	}
-	switch path := overlay.Datapath(f.datapath); path {
+	switch path := core.Datapath(f.datapath); path {
 	case "": // the flag is not set
-	case overlay.DatapathAuto, overlay.DatapathKernel, overlay.DatapathUserspace, overlay.DatapathWireGuardGo:
+	case core.DatapathAuto, core.DatapathKernel, core.DatapathUserspace, core.DatapathWireGuardGo:
 		c.Datapath = path
 	default:
 		return cli.Usage(fmt.Errorf("--datapath %q; want auto, kernel, userspace or wireguard-go", f.datapath))

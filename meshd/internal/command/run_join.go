@@ -11,7 +11,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // The environment variables with which meshd run joins before it starts, as in a container.
@@ -39,9 +39,9 @@ func joinFromEnvironment(cmd *cobra.Command, p *paths, c *conf.Config) error {
 		fmt.Fprintf(cmd.ErrOrStderr(), "warning: starting the gateway in %s without a ticket: %v\n", c.State, err)
 		return nil
 	}
-	result, already, err := redeem(cmd, c, ticket, overlay.FirstGateway{}, joinTimeout)
+	result, already, err := redeem(cmd, c, ticket, core.FirstGateway{}, joinTimeout)
 	switch {
-	case errors.Is(err, overlay.ErrStateExists):
+	case errors.Is(err, core.ErrStateExists):
 		fmt.Fprintf(cmd.ErrOrStderr(), "warning: the ticket in %s is not used: %v\n", source, err)
 	case err != nil:
 		return explainJoin(err, p)
@@ -52,21 +52,21 @@ func joinFromEnvironment(cmd *cobra.Command, p *paths, c *conf.Config) error {
 }
 
 // environmentTicket parses the file, or the text if there is no file.
-func environmentTicket(cmd *cobra.Command, text, file string) (overlay.Ticket, error) {
+func environmentTicket(cmd *cobra.Command, text, file string) (core.Ticket, error) {
 	if file != "" {
 		b, err := readInput(cmd, file, maxTicket)
 		if err != nil {
-			return overlay.Ticket{}, fmt.Errorf("%s: %w", ticketFileVariable, err)
+			return core.Ticket{}, fmt.Errorf("%s: %w", ticketFileVariable, err)
 		}
 		text = string(b)
 	}
 	source := cmp.Or(file, ticketVariable)
 	ticket, err := parseTicket(text)
 	if err != nil {
-		return overlay.Ticket{}, fmt.Errorf("%s: %w", source, err)
+		return core.Ticket{}, fmt.Errorf("%s: %w", source, err)
 	}
 	if ticket.SitePrefix() != "" {
-		return overlay.Ticket{}, cli.Hint(fmt.Errorf("%s: this ticket is for organisation %s, and names no site", source, ticket.Site()),
+		return core.Ticket{}, cli.Hint(fmt.Errorf("%s: this ticket is for organisation %s, and names no site", source, ticket.Site()),
 			"meshd join - --site SITE --prefix CIDR once, then start without the ticket")
 	}
 	return ticket, nil

@@ -7,19 +7,19 @@ import (
 
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
 	"github.com/planetmesh/planetmesh/meshd/internal/doctor"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 func TestPathReasonsForPeople(t *testing.T) {
 	var out strings.Builder
-	printPathReasons(&out, []overlay.PeerStatus{
-		{Gateway: "gw-a", PathReason: overlay.PathLatency},
-		{Gateway: "gw-b", PathReason: overlay.PathPinned},
-		{Gateway: "gw-c", PathReason: overlay.PathDirect},
-		{Gateway: "gw-d", PathReason: overlay.PathLoss},
-		{Gateway: "gw-e", PathReason: overlay.PathPinned},
-		{Gateway: "gw-f", PathReason: overlay.PathBlocked},
-		{Gateway: "gw-g", PathReason: overlay.PathNoDirectPath},
+	printPathReasons(&out, []core.PeerStatus{
+		{Gateway: "gw-a", PathReason: core.PathLatency},
+		{Gateway: "gw-b", PathReason: core.PathPinned},
+		{Gateway: "gw-c", PathReason: core.PathDirect},
+		{Gateway: "gw-d", PathReason: core.PathLoss},
+		{Gateway: "gw-e", PathReason: core.PathPinned},
+		{Gateway: "gw-f", PathReason: core.PathBlocked},
+		{Gateway: "gw-g", PathReason: core.PathNoDirectPath},
 	})
 	const want = "path pinned by the configuration: gw-b, gw-e\npath chosen for less packet loss: gw-d\npath chosen for lower latency: gw-a\n"
 	if out.String() != want {
@@ -30,11 +30,11 @@ func TestPathReasonsForPeople(t *testing.T) {
 func TestNextStepNamesTheRuleIfAllMissingPeersArePinned(t *testing.T) {
 	var s ctl.Status
 	s.Time = s.Self.Started.Add(time.Hour)
-	s.Peers = []overlay.PeerStatus{{State: overlay.PeerUnreachable, PathReason: overlay.PathPinned}}
+	s.Peers = []core.PeerStatus{{State: core.PeerUnreachable, PathReason: core.PathPinned}}
 	if next := nextStep(s); !strings.Contains(next, `"paths:"`) {
 		t.Errorf("for a pinned peer: %s", next)
 	}
-	s.Peers = append(s.Peers, overlay.PeerStatus{State: overlay.PeerUnreachable})
+	s.Peers = append(s.Peers, core.PeerStatus{State: core.PeerUnreachable})
 	if next := nextStep(s); !strings.Contains(next, "firewall") {
 		t.Errorf("with another missing peer: %s", next)
 	}
@@ -44,8 +44,8 @@ func TestNextStepIsTheFixOfWhatKeepsTLSFromWorking(t *testing.T) {
 	for _, check := range []string{"http-proxy", "relay-address"} {
 		var s ctl.Status
 		s.Time = s.Self.Started.Add(time.Hour)
-		s.Peers = []overlay.PeerStatus{{State: overlay.PeerKnown}}
-		s.Findings = []overlay.Finding{{Check: check, Fix: "the fix"}}
+		s.Peers = []core.PeerStatus{{State: core.PeerKnown}}
+		s.Findings = []core.Finding{{Check: check, Fix: "the fix"}}
 		if next := nextStep(s); next != "the fix" {
 			t.Errorf("%s: %s", check, next)
 		}

@@ -8,7 +8,7 @@ import (
 	"strings"
 
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // peerTable returns a table with a row for every other gateway. MTU and SOFTWARE are filled in only if the peer's MTU is
@@ -20,16 +20,16 @@ func peerTable(s ctl.Status, before *ctl.Status) *table {
 		rx, tx = ">RX/s", ">TX/s"
 	}
 	t.head("SITE", "GATEWAY", "STATE", ">AGE", ">RTT", ">LOSS", ">MTU", rx, tx, "PATH", "SOFTWARE")
-	losses := slices.ContainsFunc(s.Peers, func(p overlay.PeerStatus) bool { return p.State == overlay.PeerUp && p.Loss > 0 })
+	losses := slices.ContainsFunc(s.Peers, func(p core.PeerStatus) bool { return p.State == core.PeerUp && p.Loss > 0 })
 	for _, p := range s.Peers {
 		rtt, loss, mtu := text(""), text(""), text("")
 		if p.MTU > 0 && p.MTU < s.Self.MTU {
 			mtu = text(strconv.Itoa(p.MTU))
 		}
-		if p.State == overlay.PeerUp {
+		if p.State == core.PeerUp {
 			rtt = text(milliseconds(p.RTT) + "ms")
 		}
-		if p.State == overlay.PeerUp && losses {
+		if p.State == core.PeerUp && losses {
 			loss = lossCell(p.Loss)
 		}
 		received, sent := peerTraffic(p, s, before)
@@ -40,7 +40,7 @@ func peerTable(s ctl.Status, before *ctl.Status) *table {
 }
 
 // namesContainSites reports whether the name of every gateway begins with "gw-" and the name of its site.
-func namesContainSites(list []overlay.PeerStatus) bool {
+func namesContainSites(list []core.PeerStatus) bool {
 	for _, p := range list {
 		if !strings.HasPrefix(p.Gateway, "gw-"+p.Site) {
 			return false
@@ -54,7 +54,7 @@ func compactSize(size string) string { return strings.ReplaceAll(size, " ", "") 
 
 // stateCell returns the column STATE. A blocked or one-way peer answers probes but has no working tunnel. Its State is
 // just "unreachable", so these two cases come first.
-func stateCell(p overlay.PeerStatus) cell {
+func stateCell(p core.PeerStatus) cell {
 	switch {
 	case p.Blocked:
 		return styled("blocked", bad)
@@ -62,11 +62,11 @@ func stateCell(p overlay.PeerStatus) cell {
 		return styled("one-way", bad)
 	}
 	switch p.State {
-	case overlay.PeerUp:
+	case core.PeerUp:
 		return styled(string(p.State), good)
-	case overlay.PeerKnown:
+	case core.PeerKnown:
 		return styled("not connected", poor)
-	case overlay.PeerLeft:
+	case core.PeerLeft:
 		return styled(string(p.State), poor)
 	default:
 		return styled(string(p.State), bad)
@@ -75,14 +75,14 @@ func stateCell(p overlay.PeerStatus) cell {
 
 // printPathReasons names the peers whose paths are pinned by the configuration, or were chosen for loss or latency.
 // A blocked path is left out, because the status has a warning for it.
-func printPathReasons(w io.Writer, peers []overlay.PeerStatus) {
+func printPathReasons(w io.Writer, peers []core.PeerStatus) {
 	for _, reason := range []struct {
-		is   overlay.PathReason
+		is   core.PathReason
 		text string
 	}{
-		{overlay.PathPinned, "pinned by the configuration"},
-		{overlay.PathLoss, "chosen for less packet loss"},
-		{overlay.PathLatency, "chosen for lower latency"},
+		{core.PathPinned, "pinned by the configuration"},
+		{core.PathLoss, "chosen for less packet loss"},
+		{core.PathLatency, "chosen for lower latency"},
 	} {
 		var names []string
 		for _, p := range peers {
@@ -97,7 +97,7 @@ func printPathReasons(w io.Writer, peers []overlay.PeerStatus) {
 }
 
 // pathOf returns the column PATH: the name of the relay if it is known, or else the underlay address in use.
-func pathOf(p overlay.PeerStatus) string {
+func pathOf(p core.PeerStatus) string {
 	switch {
 	case p.Relay != "":
 		return "through " + p.Relay
@@ -124,11 +124,11 @@ func lossCell(loss float64) cell {
 }
 
 // peerTraffic returns the byte counts of p since its start, or its rates since before.
-func peerTraffic(p overlay.PeerStatus, s ctl.Status, before *ctl.Status) (received, sent string) {
+func peerTraffic(p core.PeerStatus, s ctl.Status, before *ctl.Status) (received, sent string) {
 	if before == nil {
 		return size(p.RxBytes), size(p.TxBytes)
 	}
-	i := slices.IndexFunc(before.Peers, func(old overlay.PeerStatus) bool { return old.ID == p.ID })
+	i := slices.IndexFunc(before.Peers, func(old core.PeerStatus) bool { return old.ID == p.ID })
 	seconds := s.Time.Sub(before.Time).Seconds()
 	if i < 0 || seconds <= 0 {
 		return "", ""

@@ -6,14 +6,14 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/text/textfmt"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // mostShaped is how many peers the status names with their automatic rate.
 const mostShaped = 5
 
 // queueLine describes shaping and the send queues; empty if the data path has none.
-func queueLine(s overlay.Status) string {
+func queueLine(s core.Status) string {
 	q := s.Self.Queue
 	switch {
 	case q == nil:
@@ -25,7 +25,7 @@ func queueLine(s overlay.Status) string {
 }
 
 // shapingText describes the shaping. For automatic shaping, it lists the rate limit for each peer, with bottlenecks first.
-func shapingText(s overlay.Status) string {
+func shapingText(s core.Status) string {
 	switch s.Self.Shaping {
 	case "":
 		return "no shaping"

@@ -14,7 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // terminal collects output, and has the size of a pseudo-terminal.
@@ -50,12 +50,12 @@ func TestStatusFitsAPage(t *testing.T) {
 	s := newStatusOfMany()
 	s.Peers = s.Peers[:0]
 	for i, site := range []string{"zurich", "lagos", "lima"} {
-		s.Peers = append(s.Peers, overlay.PeerStatus{
-			Gateway: "gw-" + site, Site: site, ID: site, State: overlay.PeerUp, Path: netip.MustParseAddrPort("203.0.113.10:17946"),
+		s.Peers = append(s.Peers, core.PeerStatus{
+			Gateway: "gw-" + site, Site: site, ID: site, State: core.PeerUp, Path: netip.MustParseAddrPort("203.0.113.10:17946"),
 			RTT: 156 * time.Millisecond, Since: now.Add(-49 * time.Hour), RxBytes: 999_000_000, TxBytes: uint64(i),
 		})
 	}
-	s.Peers[2].State = overlay.PeerUnreachable
+	s.Peers[2].State = core.PeerUnreachable
 	checkGolden(t, "status-usual", func(w io.Writer) { _, _ = io.WriteString(w, shown(t, 80, s)) })
 	long := newStatusOfMany()
 	long.Attachments = newAttachments()

@@ -16,7 +16,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // newTicket is meshd ticket. The flags select one of three jobs:
@@ -71,7 +71,7 @@ stands for its only gateway.
 				return cli.Usage(errors.New("--org and --site-prefix must not be empty"))
 			}
 			if req.Site == "" { // --gateway without --site or --org extends a grant, and makes no ticket
-				roles := overlay.Roles{Relay: req.Relay, Exit: req.Exit, Domains: req.Domains}
+				roles := core.Roles{Relay: req.Relay, Exit: req.Exit, Domains: req.Domains}
 				return extendGrant(cmd, &p, ctl.GrantRequest{Gateway: req.Gateway, Prefixes: req.Prefixes, Roles: roles})
 			}
 			if req.TTL <= 0 {
@@ -106,7 +106,7 @@ stands for its only gateway.
 	flags.StringVar(&req.Site, "site", "", "name of the new gateway's `SITE`")
 	flags.StringArrayVar(&prefixes, "prefix", nil, "`CIDR` of a LAN of that site; may be repeated")
 	flags.StringVar(&req.Gateway, "gateway", "", "`NAME` of the new gateway (default gw-SITE, gw-SITE-2, …), or of a member; with --uses, how the names begin")
-	flags.DurationVar(&req.TTL, "ttl", overlay.DefaultTicketTTL, "how long gateways can join with the ticket, such as 2h or 90d")
+	flags.DurationVar(&req.TTL, "ttl", core.DefaultTicketTTL, "how long gateways can join with the ticket, such as 2h or 90d")
 	flags.Var((*usesFlag)(&req.Uses), "uses", "let `N` gateways join in all, or \"unlimited\" (default 1)")
 	flags.BoolVar(&req.Ephemeral, "ephemeral", false, "make members that disappear when they stop")
 	flags.BoolVar(&req.Leaf, "leaf", false, "make ephemeral members that connect to other members on demand")
@@ -161,7 +161,7 @@ func makeTicket(ctx context.Context, p *paths, req ctl.TicketRequest, seeds []ne
 	}
 	// Report a missing mesh first: starting a daemon or giving an address would not help.
 	if _, err := os.Stat(filepath.Join(c.State, "certificate")); errors.Is(err, fs.ErrNotExist) {
-		return ctl.Ticket{}, fmt.Errorf("%s: %w", c.State, overlay.ErrNoState)
+		return ctl.Ticket{}, fmt.Errorf("%s: %w", c.State, core.ErrNoState)
 	}
 	return offlineTicket(ctx, c, req, seeds)
 }
@@ -186,7 +186,7 @@ func extendGrant(cmd *cobra.Command, p *paths, req ctl.GrantRequest) error {
 	}
 	req.Gateway = names[0]
 	g, err := makeGrant(cmd.Context(), p, req)
-	if errors.Is(err, overlay.ErrUnknownGateway) || isNotFound(err) {
+	if errors.Is(err, core.ErrUnknownGateway) || isNotFound(err) {
 		return cli.Hint(err, "meshd status lists gateways; a ticket for a new one needs --site SITE")
 	}
 	if err != nil {
@@ -211,8 +211,8 @@ func offlineTicket(ctx context.Context, c *conf.Config, req ctl.TicketRequest, s
 			"start it (meshd run), or give the address at which it will be reachable: --endpoint ADDRESS:PORT",
 		)
 	}
-	t, err := overlay.NewTicketWithNames(overlay.OpenDir(c.State), req.Overlay(), seeds, c.EndpointNames)
-	if errors.Is(err, overlay.ErrStateInUse) {
+	t, err := core.NewTicketWithNames(core.OpenDir(c.State), req.Overlay(), seeds, c.EndpointNames)
+	if errors.Is(err, core.ErrStateInUse) {
 		return ctl.Ticket{}, cli.Hint(err, "give the run directory of the daemon that uses this state: --run DIR")
 	}
 	if err != nil {

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // parseEndpoints reads the arguments of --endpoint: addresses and host names, each
@@ -20,12 +20,12 @@ func parseEndpoints(words []string) (addrs []netip.AddrPort, names []string, err
 	for _, word := range words {
 		word = strings.TrimSpace(word)
 		addr, err := netip.ParseAddrPort(word)
-		_, _, nameErr := overlay.ParseHostPort(word)
+		_, _, nameErr := core.ParseHostPort(word)
 		switch ip := addr.Addr(); {
 		case nameErr == nil:
 			names = append(names, word)
 		case err != nil || addr.Port() == 0:
-			errs.add("--endpoint %q: want ADDRESS:PORT or NAME:PORT, such as 203.0.113.7:%d", word, overlay.DefaultPort)
+			errs.add("--endpoint %q: want ADDRESS:PORT or NAME:PORT, such as 203.0.113.7:%d", word, core.DefaultPort)
 		case ip.IsUnspecified(), ip.IsMulticast():
 			errs.add("--endpoint %v: want the address of one host", addr)
 		default:
@@ -42,7 +42,7 @@ const lookupTimeout = 5 * time.Second
 func lookUp(ctx context.Context, names []string) ([]netip.AddrPort, error) {
 	var out []netip.AddrPort
 	for _, name := range names {
-		host, port, err := overlay.ParseHostPort(name)
+		host, port, err := core.ParseHostPort(name)
 		if err != nil {
 			return nil, fmt.Errorf("%q %w", name, err)
 		}

@@ -8,10 +8,10 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
-// usesFlag parses --uses into overlay.TicketRequest.Uses.
+// usesFlag parses --uses into core.TicketRequest.Uses.
 type usesFlag int
 
 func (*usesFlag) Type() string     { return "int" }
@@ -20,7 +20,7 @@ func (u *usesFlag) String() string { return strconv.Itoa(int(*u)) }
 func (u *usesFlag) Set(text string) error {
 	n, err := strconv.ParseInt(text, 10, 32)
 	if text == "unlimited" {
-		n = overlay.UnlimitedUses
+		n = core.UnlimitedUses
 	} else if err != nil || n < 1 {
 		return fmt.Errorf("want a number from 1 to %d, or unlimited", math.MaxInt32)
 	}
@@ -28,7 +28,7 @@ func (u *usesFlag) Set(text string) error {
 	return nil
 }
 
-// poolFlag parses --pool into overlay.TicketRequest.Pool.
+// poolFlag parses --pool into core.TicketRequest.Pool.
 type poolFlag netip.Prefix
 
 func (*poolFlag) Type() string { return "string" }

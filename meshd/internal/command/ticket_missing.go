@@ -10,7 +10,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // ticketIfMissing is meshd ticket --if-missing. It makes a ticket unless the gateway is a member, and cancels the gateway's
@@ -22,7 +22,7 @@ func ticketIfMissing(cmd *cobra.Command, p *paths, req ctl.TicketRequest) error 
 		return err
 	}
 	req.Gateway = cmp.Or(req.Gateway, "gw-"+req.Site)
-	named := slices.DeleteFunc(all.Members, func(m overlay.Member) bool { return m.Gateway != req.Gateway })
+	named := slices.DeleteFunc(all.Members, func(m core.Member) bool { return m.Gateway != req.Gateway })
 	if len(named) == 0 {
 		ticket, notes, err := createSoleTicket(cmd.Context(), client, req)
 		if err != nil {

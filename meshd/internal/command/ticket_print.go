@@ -12,7 +12,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // printTicket prints only the secret on standard output, so that a script can redirect it. The description of the ticket,
@@ -89,7 +89,7 @@ func ticketGrant(prefixes []netip.Prefix, pooled bool) string {
 }
 
 func usesText(uses int) string {
-	if uses == overlay.UnlimitedUses {
+	if uses == core.UnlimitedUses {
 		return "unlimited"
 	}
 	return fmt.Sprint(uses)

@@ -11,7 +11,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 func newTickets() *cobra.Command {
@@ -108,11 +108,11 @@ func ticketID(cmd *cobra.Command, p *paths, arg string) (string, error) {
 
 // ticketIDByName returns the ID of the ticket for the gateway or site arg. It prefers a ticket whose cancellation has an
 // effect, and several such tickets are an error. If no ticket has that name, it returns arg, which may be an ID.
-func ticketIDByName(tickets []overlay.TicketStatus, arg string) (string, error) {
+func ticketIDByName(tickets []core.TicketStatus, arg string) (string, error) {
 	// The resolver expands a site to the gateways in its tickets, unless a gateway has the name arg.
 	var holders resolver
 	for _, t := range tickets {
-		holders.known = append(holders.known, overlay.PeerStatus{Gateway: t.Gateway, Site: t.Site})
+		holders.known = append(holders.known, core.PeerStatus{Gateway: t.Gateway, Site: t.Site})
 	}
 	names := holders.gateways(arg)
 	var ids []string
@@ -144,7 +144,7 @@ func ticketIDByName(tickets []overlay.TicketStatus, arg string) (string, error) 
 // be a whole ticket.
 const maxTicketArgument = 63
 
-func printCancelled(w io.Writer, t overlay.TicketStatus) {
+func printCancelled(w io.Writer, t core.TicketStatus) {
 	fmt.Fprintf(w, "the ticket for %s is void\n", ticketHolders(t.Gateway, t.Site, t.Uses, t.Ephemeral))
 	switch {
 	case t.Ephemeral && t.Members > 0:
@@ -155,7 +155,7 @@ func printCancelled(w io.Writer, t overlay.TicketStatus) {
 }
 
 // ticketState is the column STATE of a listing.
-func ticketState(t overlay.TicketStatus, now time.Time) string {
+func ticketState(t core.TicketStatus, now time.Time) string {
 	at := func(t time.Time) string { return t.Local().Format(cli.TimeLayout) }
 	state := "open until " + at(t.Expiry)
 	if !t.Used.IsZero() {

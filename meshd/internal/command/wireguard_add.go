@@ -19,7 +19,7 @@ import (
 	"github.com/planetmesh/planetmesh/meshd/internal/attach"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 	"github.com/planetmesh/planetmesh/overlay/wireguard"
 )
 
@@ -107,7 +107,7 @@ func (w *wireguardCommand) addEntry(ctx context.Context, file, entry string) err
 // peerAddress returns the address of --address, or else the next free address after that of another phone.
 // A free address is granted to this gateway, and belongs to no other attachment. It is outside the LANs of this host,
 // where any address may be in use. It also has no allow rule in the policy, whose access the new peer would inherit.
-func (w *wireguardCommand) peerAddress(ctx context.Context, c *conf.Config, policy overlay.Policy) (netip.Prefix, error) {
+func (w *wireguardCommand) peerAddress(ctx context.Context, c *conf.Config, policy core.Policy) (netip.Prefix, error) {
 	host := func(a netip.Addr) netip.Prefix { return netip.PrefixFrom(a, a.BitLen()) }
 	status, err := w.paths.client().Status(ctx)
 	if err != nil {

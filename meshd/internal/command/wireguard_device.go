@@ -10,7 +10,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 	"github.com/planetmesh/planetmesh/meshd/internal/wgpeer"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // completeDevice adds the routes and the DNS server that a phone or laptop needs. Such a device has only single
@@ -51,7 +51,7 @@ func (w *wireguardCommand) dnsServer(ctx context.Context, c *conf.Config, o *wgp
 			continue
 		}
 		meshAddr := c.Map.ToMesh(p.Addr()) // differs from the host's address if the LAN is mapped to another prefix
-		if slices.ContainsFunc(status.Self.Routes, func(r overlay.Route) bool { return r.Prefix.Contains(meshAddr) }) {
+		if slices.ContainsFunc(status.Self.Routes, func(r core.Route) bool { return r.Prefix.Contains(meshAddr) }) {
 			candidates = append(candidates, p.Addr())
 		}
 	}

@@ -16,7 +16,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 	"github.com/planetmesh/planetmesh/meshd/internal/wgpeer"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // The remote end is the side of a plain WireGuard tunnel on the phone, laptop or router. meshd derives its configuration
@@ -82,7 +82,7 @@ func (w *wireguardCommand) remote(ctx context.Context, c *conf.Config, p *conf.W
 		o.Rank = wgpeer.Standby
 	}
 	if p.Endpoint != "" { // the gateway connects to the peer, so the peer must listen on that port
-		if _, port, err := overlay.ParseHostPort(p.Endpoint); err == nil {
+		if _, port, err := core.ParseHostPort(p.Endpoint); err == nil {
 			o.Listen = port
 		} else if addr, err := netip.ParseAddrPort(p.Endpoint); err == nil {
 			o.Listen = addr.Port()
@@ -99,7 +99,7 @@ func (w *wireguardCommand) remote(ctx context.Context, c *conf.Config, p *conf.W
 	if o.Prefixes == nil && !w.exit {
 		var err error
 		o.Prefixes, err = prefixesFor(ctx, &w.paths, configuredPeers(c), func(prefix netip.Prefix) bool {
-			return slices.ContainsFunc(p.Prefixes, func(own netip.Prefix) bool { return overlay.TakesFrom(own, prefix) })
+			return slices.ContainsFunc(p.Prefixes, func(own netip.Prefix) bool { return core.TakesFrom(own, prefix) })
 		})
 		if err != nil {
 			return nil, err

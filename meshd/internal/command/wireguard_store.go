@@ -11,7 +11,7 @@ import (
 	"github.com/planetmesh/planetmesh/meshd/internal/attach"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 	"github.com/planetmesh/planetmesh/meshd/internal/wgpeer"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 	"github.com/planetmesh/planetmesh/overlay/wireguard"
 )
 
@@ -48,21 +48,21 @@ func (w *wireguardCommand) fillKeys(ctx context.Context, c *conf.Config, p *conf
 
 // openStore opens the gateway's state directory, and refuses any other directory: keys generated there would never be used.
 // The store is read-only if a daemon has locked it. Otherwise openStore locks the store until the caller calls release.
-func (w *wireguardCommand) openStore(ctx context.Context, c *conf.Config) (store overlay.Store, release func(), err error) {
+func (w *wireguardCommand) openStore(ctx context.Context, c *conf.Config) (store core.Store, release func(), err error) {
 	dir := c.State
 	if w.paths.state == "" {
 		if about, err := w.paths.client().About(ctx); err == nil {
 			dir = about.State // the running daemon may have been started with --state
 		}
 	}
-	store = overlay.OpenDir(dir)
+	store = core.OpenDir(dir)
 	if _, err := store.Load("identity.key"); errors.Is(err, fs.ErrNotExist) {
 		return nil, nil, cli.Hint(fmt.Errorf("%s is not the state directory of a gateway, which holds the keys", dir), "give the --state DIR that meshd run uses, or run meshd init or meshd join first")
 	} else if err != nil {
 		return nil, nil, explain(err, &w.paths)
 	}
 	unlock, err := store.Lock()
-	if errors.Is(err, overlay.ErrStateInUse) {
+	if errors.Is(err, core.ErrStateInUse) {
 		return readOnlyStore{store}, func() {}, nil
 	}
 	if err != nil {
@@ -73,7 +73,7 @@ func (w *wireguardCommand) openStore(ctx context.Context, c *conf.Config) (store
 
 // readOnlyStore is the state of a running daemon. Only the daemon generates keys there, when
 // it loads the configuration: two processes would generate different ones.
-type readOnlyStore struct{ overlay.Store }
+type readOnlyStore struct{ core.Store }
 
 var errNoKey = errors.New("the daemon has no key for this peer yet")
 

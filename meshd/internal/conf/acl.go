@@ -7,7 +7,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/diagnostics/inputerr"
 	"github.com/planetmesh/planetmesh/internal/text/yamldoc"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // acl reads the local ACL rules. It first checks each rule alone, so that a fault names the line of that rule. If all
@@ -16,7 +16,7 @@ func (p *parser) acl(out *[]string) yamldoc.Read {
 	return func(n *yaml.Node, field string) {
 		valid := true
 		check := func(field string, rules ...string) {
-			if err := overlay.CheckACL(rules); err != nil {
+			if err := core.CheckACL(rules); err != nil {
 				// Split drops the number of the rule from the message, because the fault names the field.
 				problem, want := inputerr.Split(err)
 				p.Fault(field, cmp.Or(problem, "too many rules"), want)

@@ -10,7 +10,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/planetmesh/planetmesh/internal/text/yamldoc"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // This file reads the keys that limit what a gateway accepts from other members: trustEphemeral, accept and policySigners.
@@ -35,7 +35,7 @@ func (p *parser) trustEphemeral(out *[]string) yamldoc.Read {
 }
 
 // accept reads the gateway's own import filter, which limits the prefixes and domains that it takes from other sites.
-func (p *parser) accept(n *yaml.Node, field string) []overlay.Import {
+func (p *parser) accept(n *yaml.Node, field string) []core.Import {
 	imports := ReadImports(&p.Reader, n, field)
 	// Package overlay imports everything if the list is empty. That is not what [] suggests, so an empty list is a fault.
 	p.notEmpty(n, field, "prefixes that may be installed; without this line all authorised ones may")
@@ -44,10 +44,10 @@ func (p *parser) accept(n *yaml.Node, field string) []overlay.Import {
 
 // ReadImports reads an import filter. An item is a bare prefix, or a mapping such as {prefix: 10.10.0.0/16, from: eth} or
 // {domain: corp.example}. The optional key "from" names the organisation that must announce the prefix or the domain.
-func ReadImports(p *yamldoc.Reader, n *yaml.Node, field string) (out []overlay.Import) {
+func ReadImports(p *yamldoc.Reader, n *yaml.Node, field string) (out []core.Import) {
 	first := map[string]string{}
 	p.List(n, field, "a list of prefixes", maxAccept, func(n *yaml.Node, field string) {
-		var entry overlay.Import
+		var entry core.Import
 		prefix := func(n *yaml.Node, f string) { entry.Prefix, _ = p.Prefix(n, f) }
 		if n.Kind == yaml.MappingNode {
 			// The mapping needs either "prefix:" or "domain:". Variant adds the second form to the JSON schema.
@@ -75,13 +75,13 @@ func ReadImports(p *yamldoc.Reader, n *yaml.Node, field string) (out []overlay.I
 }
 
 // policySigners reads the IDs of the issuers that may sign the ACL.
-func (p *parser) policySigners(out *[]overlay.GatewayID) yamldoc.Read {
+func (p *parser) policySigners(out *[]core.GatewayID) yamldoc.Read {
 	return func(n *yaml.Node, field string) {
 		p.List(n, field, "a list of gateway IDs", maxAccept, func(n *yaml.Node, field string) {
 			var text string
 			p.Matched(&text, "the ID of an issuer, 32 hex digits, as in meshd status --json", gatewayID.MatchString)(n, field)
-			if id, err := hex.DecodeString(text); err == nil && len(id) == len(overlay.GatewayID{}) {
-				*out = append(*out, overlay.GatewayID(id))
+			if id, err := hex.DecodeString(text); err == nil && len(id) == len(core.GatewayID{}) {
+				*out = append(*out, core.GatewayID(id))
 			}
 		})
 		p.notEmpty(n, field, "the IDs of the issuers that may sign the ACL")

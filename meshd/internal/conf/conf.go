@@ -28,7 +28,7 @@ import (
 	"os"
 	"runtime"
 
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // Default paths.
@@ -46,7 +46,7 @@ const MaxSize = 256 << 10
 type Config struct {
 	// Config has the keys that package overlay applies. It has no store and no logger. The key announce sets Routes,
 	// and the key accept sets Imports.
-	overlay.Config
+	core.Config
 
 	File         string      // where it was read from; empty means that there was no file
 	State        string      // state directory, absolute
@@ -79,17 +79,17 @@ const (
 
 // Default is the configuration without any file.
 func Default() *Config {
-	device := overlay.DeviceTUN
+	device := core.DeviceTUN
 	if runtime.GOOS != "linux" {
-		device = overlay.DeviceNetstack
+		device = core.DeviceNetstack
 	}
 	return &Config{
-		Config: overlay.Config{
+		Config: core.Config{
 			Device:      device,
-			Datapath:    overlay.DatapathUserspace,
-			Interface:   overlay.DefaultInterface,
-			MTU:         overlay.DefaultMTU,
-			PortMapping: overlay.PortMappingAuto,
+			Datapath:    core.DatapathUserspace,
+			Interface:   core.DefaultInterface,
+			MTU:         core.DefaultMTU,
+			PortMapping: core.PortMappingAuto,
 		},
 		State: DefaultState,
 		Log:   Log{Level: slog.LevelInfo, Format: LogText},

@@ -16,7 +16,7 @@ import (
 	"github.com/google/go-cmp/cmp/cmpopts"
 
 	"github.com/planetmesh/planetmesh/internal/testsupport/golden"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
 
@@ -37,8 +37,8 @@ func TestEverySettingIsRead(t *testing.T) {
 		Metrics:      Metrics{Port: 9946},
 		Acknowledged: []string{"single-issuer", "foreign-firewall ip filter FORWARD"},
 	}
-	want.Config = overlay.Config{
-		Device:        overlay.DeviceNetstack,
+	want.Config = core.Config{
+		Device:        core.DeviceNetstack,
 		Interface:     "mesh-0.1",
 		Port:          51820,
 		MTU:           1380,
@@ -46,21 +46,21 @@ func TestEverySettingIsRead(t *testing.T) {
 		Seeds:         []netip.AddrPort{netip.MustParseAddrPort("198.51.100.9:17946")},
 		EndpointNames: []string{"gw10.example.org:17946"},
 		SeedNames:     []string{"gw20.example.org:17946"},
-		Routes: []overlay.Route{
+		Routes: []core.Route{
 			{Prefix: netip.MustParsePrefix("192.168.10.0/24")},
 			{Prefix: netip.MustParsePrefix("2001:db8:10::/64"), Priority: 100},
 		},
-		Imports: []overlay.Import{{Prefix: netip.MustParsePrefix("192.168.0.0/16")}, {Prefix: netip.MustParsePrefix("192.168.20.0/24"), From: "kyoto-u"}},
+		Imports: []core.Import{{Prefix: netip.MustParsePrefix("192.168.0.0/16")}, {Prefix: netip.MustParsePrefix("192.168.20.0/24"), From: "kyoto-u"}},
 
-		PolicySigners: []overlay.GatewayID{{0: 0x01, 15: 0xef}},
-		KeepHost:      true, Datapath: overlay.DatapathAuto, PortMapping: overlay.PortMappingOff, Relaying: overlay.Relaying{Off: true},
-		Offload: overlay.Offload{UDPGSO: overlay.OffloadOff, UDPGRO: overlay.OffloadOn, TUNGSO: overlay.OffloadAuto}, CopyDSCP: true, Metered: true,
+		PolicySigners: []core.GatewayID{{0: 0x01, 15: 0xef}},
+		KeepHost:      true, Datapath: core.DatapathAuto, PortMapping: core.PortMappingOff, Relaying: core.Relaying{Off: true},
+		Offload: core.Offload{UDPGSO: core.OffloadOff, UDPGRO: core.OffloadOn, TUNGSO: core.OffloadAuto}, CopyDSCP: true, Metered: true,
 
 		ACL:    []string{"deny from org:kyoto-u to any tcp 22,23"},
 		Strict: true, TrustEphemeral: []string{"ci", "kyoto-u/kyoto-ci"},
 
-		Shaping: overlay.Shaping{Upload: 47_500_000},
-		Paths:   []overlay.PathRule{{To: "*", Use: overlay.PathUseDirect}, {To: "lima", Use: overlay.PathUseRelay, Via: "gw-zurich"}},
+		Shaping: core.Shaping{Upload: 47_500_000},
+		Paths:   []core.PathRule{{To: "*", Use: core.PathUseDirect}, {To: "lima", Use: core.PathUseRelay, Via: "gw-zurich"}},
 	}
 	if diff := cmp.Diff(want, got, equal); diff != "" {
 		t.Errorf("configuration (-want +got):\n%s", diff)
@@ -84,11 +84,11 @@ func TestNothingConfiguredMeansDefaults(t *testing.T) {
 		})
 	}
 	c := Default().Config
-	c.Store = new(overlay.MemStore)
+	c.Store = new(core.MemStore)
 	if err := c.Validate(); err != nil {
 		t.Errorf("defaults are not valid: %v", err)
 	}
-	if c.Routes != nil || c.Device != overlay.DeviceTUN {
+	if c.Routes != nil || c.Device != core.DeviceTUN {
 		t.Errorf("defaults: device %q, routes %v, want tun and nil for all that is granted", c.Device, c.Routes)
 	}
 }
@@ -276,7 +276,7 @@ func FuzzParse(f *testing.F) {
 		c, err := Parse("f", b)
 		if err == nil {
 			o := c.Config
-			o.Store = new(overlay.MemStore)
+			o.Store = new(core.MemStore)
 			if err := o.Validate(); err != nil {
 				t.Errorf("what passed the check is refused later: %v", err)
 			}

@@ -11,20 +11,20 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/diagnostics/inputerr"
 	"github.com/planetmesh/planetmesh/internal/text/yamldoc"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // DNS is the key dns. The zero value publishes nothing and does not listen.
 type DNS struct {
-	Auto      bool               // listen on DNSPort of this host's addresses in the LANs and in the mesh
-	Listen    []netip.AddrPort   // the addresses to listen on, if Auto is false
-	Resolved  bool               // configure split DNS in systemd-resolved
-	Hosts     []overlay.HostName // the names that this gateway publishes
-	HostsFile string             // the path of a hosts file with further names to publish
-	Servers   []netip.AddrPort   // the DNS servers that answer for the site's other names and for its domains
-	Domains   []string           // the granted domains that other sites may query
-	Upstream  []netip.AddrPort   // the resolvers for all other names
-	Explicit  bool               // the file has the key listen, so Auto is not just the default
+	Auto      bool             // listen on DNSPort of this host's addresses in the LANs and in the mesh
+	Listen    []netip.AddrPort // the addresses to listen on, if Auto is false
+	Resolved  bool             // configure split DNS in systemd-resolved
+	Hosts     []core.HostName  // the names that this gateway publishes
+	HostsFile string           // the path of a hosts file with further names to publish
+	Servers   []netip.AddrPort // the DNS servers that answer for the site's other names and for its domains
+	Domains   []string         // the granted domains that other sites may query
+	Upstream  []netip.AddrPort // the resolvers for all other names
+	Explicit  bool             // the file has the key listen, so Auto is not just the default
 }
 
 // DNSPort is the port of DNS (RFC 1035, section 4.2).
@@ -76,7 +76,7 @@ func (p *parser) domains(out *[]string) yamldoc.Read {
 }
 
 func readDomain(p *yamldoc.Reader, out *string) yamldoc.Read {
-	return p.Matched(out, wantDomain, func(text string) bool { return overlay.CheckDomain(text) == nil })
+	return p.Matched(out, wantDomain, func(text string) bool { return core.CheckDomain(text) == nil })
 }
 
 // dnsAddresses reads one address, or a list of up to most distinct addresses.
@@ -106,7 +106,7 @@ func parseDNSAddress(text string) (netip.AddrPort, error) {
 }
 
 // hostNames reads dns.hosts, which maps each name to one address or to a list. out gets an entry for each address.
-func (p *parser) hostNames(out *[]overlay.HostName) yamldoc.Read {
+func (p *parser) hostNames(out *[]core.HostName) yamldoc.Read {
 	const want = "an address of this site, or a list of them"
 	return func(n *yaml.Node, field string) {
 		lines := map[string]int{}
@@ -117,8 +117,8 @@ func (p *parser) hostNames(out *[]overlay.HostName) yamldoc.Read {
 				return
 			}
 			lines[name] = key.Line
-			p.oneOrList(value, field, want, overlay.MaxNames, func(n *yaml.Node, field string) {
-				h := overlay.HostName{Name: name}
+			p.oneOrList(value, field, want, core.MaxNames, func(n *yaml.Node, field string) {
+				h := core.HostName{Name: name}
 				yamldoc.Parsed(&p.Reader, &h.Addr, want, netip.ParseAddr)(n, field)
 				if !h.Addr.IsValid() {
 					return
@@ -130,8 +130,8 @@ func (p *parser) hostNames(out *[]overlay.HostName) yamldoc.Read {
 				*out = append(*out, h)
 			})
 		})
-		if len(*out) > overlay.MaxNames {
-			p.Fault(field, fmt.Sprintf("%d addresses", len(*out)), fmt.Sprintf(`at most %d; "server:" has no limit`, overlay.MaxNames))
+		if len(*out) > core.MaxNames {
+			p.Fault(field, fmt.Sprintf("%d addresses", len(*out)), fmt.Sprintf(`at most %d; "server:" has no limit`, core.MaxNames))
 		}
 	}
 }
@@ -139,7 +139,7 @@ func (p *parser) hostNames(out *[]overlay.HostName) yamldoc.Read {
 // checkDNS reports two conflicts. With dns.resolved, systemd-resolved sends the queries for the mesh to meshd (split DNS),
 // so meshd must listen on the mesh's interface. And a server to which meshd forwards queries must not be meshd itself.
 func (p *parser) checkDNS(c *Config) {
-	if c.DNS.Resolved && (c.Device != overlay.DeviceTUN || !c.DNS.Auto) {
+	if c.DNS.Resolved && (c.Device != core.DeviceTUN || !c.DNS.Auto) {
 		p.Fault("dns.resolved", "needs a listener on the interface of the mesh", `"device: tun" and "listen: auto"`)
 	}
 	own := func(server netip.AddrPort) bool { return slices.Contains(c.DNS.Listen, server) }

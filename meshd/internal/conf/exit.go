@@ -6,7 +6,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/planetmesh/planetmesh/internal/text/yamldoc"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // An exit is a gateway that forwards the internet traffic of other sites. The key offerExit makes this gateway an exit.
@@ -64,7 +64,7 @@ func (p *parser) checkExit(c *Config) {
 	case c.ExitNode == "": // the other cases are about exitNode
 	case c.OfferExit:
 		p.Fault("exitNode", "does not work with offerExit, because an exit sends through its own uplink", "only one of the two keys")
-	case c.Device != overlay.DeviceNetstack:
+	case c.Device != core.DeviceNetstack:
 		p.needTable(c, "exitNode")
 	}
 }

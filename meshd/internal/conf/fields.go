@@ -14,7 +14,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/planetmesh/planetmesh/internal/text/yamldoc"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // Bounds of values. The bounds of lists are the limits of a record, the signed message in which a gateway announces its
@@ -37,10 +37,10 @@ const (
 // config reads the whole file into c. It then checks the keys against each other, and reads the key files.
 func (p *parser) config(c *Config, root *yaml.Node) {
 	p.section("", "", p.schema(c)...).read(root, "")
-	if c.Datapath == overlay.DatapathKernel && c.Device != overlay.DeviceTUN {
+	if c.Datapath == core.DatapathKernel && c.Device != core.DeviceTUN {
 		p.Fault("datapath", fmt.Sprintf("kernel does not work with device: %s", c.Device), "device: tun, or datapath: auto")
 	}
-	if c.Metrics.OnOverlay() && c.Device == overlay.DeviceNone {
+	if c.Metrics.OnOverlay() && c.Device == core.DeviceNone {
 		p.Fault("metrics", "there is no overlay address with device: none", "a port on loopback, such as 9946")
 	}
 	p.checkShaping(c)
@@ -86,12 +86,12 @@ func (p *parser) logLevel(out *slog.Level) yamldoc.Read {
 }
 
 func (p *parser) certificateLifetime(out *time.Duration) yamldoc.Read {
-	return p.duration(out, overlay.MinCertificateLifetime, overlay.MaxCertificateLifetime)
+	return p.duration(out, core.MinCertificateLifetime, core.MaxCertificateLifetime)
 }
 
-func (p *parser) offload(out *overlay.Offload) yamldoc.Read {
-	key := func(name string, mode *overlay.OffloadMode) yamldoc.Key {
-		return yamldoc.Optional(name, yamldoc.Word(&p.Reader, mode, overlay.OffloadAuto, overlay.OffloadOn, overlay.OffloadOff))
+func (p *parser) offload(out *core.Offload) yamldoc.Read {
+	key := func(name string, mode *core.OffloadMode) yamldoc.Key {
+		return yamldoc.Optional(name, yamldoc.Word(&p.Reader, mode, core.OffloadAuto, core.OffloadOn, core.OffloadOff))
 	}
 	return func(n *yaml.Node, field string) {
 		p.Mapping(n, field, "switches below it, such as \"udpGSO: off\"",
@@ -126,7 +126,7 @@ func (p *parser) state(out *string) yamldoc.Read {
 // interfaceName reads a name that Linux accepts for an interface (dev_valid_name in net/core/dev.c).
 // It also refuses "%", with which Linux would take the name for a pattern.
 func (p *parser) interfaceName(out *string) yamldoc.Read {
-	want := fmt.Sprintf("1 to %d letters, digits, \".\", \"_\" or \"-\", such as %s", maxName, overlay.DefaultInterface)
+	want := fmt.Sprintf("1 to %d letters, digits, \".\", \"_\" or \"-\", such as %s", maxName, core.DefaultInterface)
 	return p.Matched(out, want, func(text string) bool {
 		return len(text) <= maxName && hasOnlyNameCharacters(text) && text != "." && text != ".."
 	})
@@ -194,7 +194,7 @@ func parseEndpoint(text string) (addr netip.AddrPort, name, problem string) {
 		if _, err := netip.ParseAddr(text); err == nil {
 			return addr, "", yamldoc.Short(text) + " has no port"
 		}
-		if _, _, err := overlay.ParseHostPort(text); err != nil {
+		if _, _, err := core.ParseHostPort(text); err != nil {
 			return addr, "", yamldoc.Quote(text) + " " + err.Error()
 		}
 		return netip.AddrPort{}, strings.ToLower(text), ""
@@ -211,11 +211,11 @@ func parseEndpoint(text string) (addr netip.AddrPort, name, problem string) {
 
 // routes reads the key announce. An item is a prefix, or a mapping with a prefix and a priority.
 // The result is not nil, because nil would announce everything.
-func (p *parser) routes(n *yaml.Node, field string) []overlay.Route {
-	out := []overlay.Route{}
+func (p *parser) routes(n *yaml.Node, field string) []core.Route {
+	out := []core.Route{}
 	var seen []seenLAN
 	p.List(n, field, wantAnnounce, maxRoutes, func(n *yaml.Node, field string) {
-		var route overlay.Route
+		var route core.Route
 		prefix := func(n *yaml.Node, f string) { route.Prefix, _ = p.Prefix(n, f) }
 		if n.Kind == yaml.MappingNode {
 			p.Mapping(n, field, "",

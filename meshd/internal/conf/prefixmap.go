@@ -8,12 +8,12 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/planetmesh/planetmesh/internal/text/yamldoc"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // prefixMap reads the key map, which is 1:1 NAT for sites whose LANs overlap. With "192.168.1.0/24: 10.200.7.0/24", other
 // sites reach the LAN 192.168.1.0/24 as 10.200.7.0/24.
-func (p *parser) prefixMap(out *overlay.PrefixMap) yamldoc.Read {
+func (p *parser) prefixMap(out *core.PrefixMap) yamldoc.Read {
 	const want = `lines such as "192.168.1.0/24: 10.200.7.0/24": a LAN, and a prefix of the same length for it in the mesh`
 	return func(n *yaml.Node, field string) {
 		if len(n.Content) > 2*maxRoutes { // Content has a key and a value for each entry
@@ -30,7 +30,7 @@ func (p *parser) prefixMap(out *overlay.PrefixMap) yamldoc.Read {
 			if !p.checkLAN(new([]seenLAN), field, from) || !p.checkLAN(new([]seenLAN), field, to) {
 				return
 			}
-			next := append(slices.Clip(*out), overlay.PrefixMapping{LAN: from, Mesh: to})
+			next := append(slices.Clip(*out), core.PrefixMapping{LAN: from, Mesh: to})
 			if err := next.Validate(); err != nil {
 				p.Fault(field, err.Error(), want)
 				return
@@ -46,13 +46,13 @@ func (p *parser) checkMap(c *Config) {
 	if len(c.Map) > 0 {
 		p.needTable(c, "map")
 	}
-	checkAttached := func(m overlay.PrefixMapping, name string, prefixes []netip.Prefix) {
+	checkAttached := func(m core.PrefixMapping, name string, prefixes []netip.Prefix) {
 		if slices.ContainsFunc(prefixes, m.LAN.Overlaps) || slices.ContainsFunc(prefixes, m.Mesh.Overlaps) {
 			p.Fault("map", fmt.Sprintf("%v: %v overlaps the prefixes of %s", m.LAN, m.Mesh, name), "attached routers and peers outside of mapped prefixes")
 		}
 	}
 	for _, m := range c.Map {
-		if slices.ContainsFunc(c.Routes, func(r overlay.Route) bool { return r.Prefix == m.LAN }) {
+		if slices.ContainsFunc(c.Routes, func(r core.Route) bool { return r.Prefix == m.LAN }) {
 			p.Fault("announce", fmt.Sprintf("%v is mapped", m.LAN), m.Mesh.String()+", its prefix in the mesh")
 		}
 		for _, o := range c.OpenVPN {

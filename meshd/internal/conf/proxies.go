@@ -14,7 +14,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/planetmesh/planetmesh/internal/text/yamldoc"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // Proxies are the keys that connect a gateway with device netstack to its host. Such a gateway has no network interface,
@@ -160,7 +160,7 @@ func (p *parser) target(out *string, want string) yamldoc.Read {
 // It also reads the file of proxyAuth.
 func (p *parser) checkProxies(c *Config) {
 	for _, key := range []string{"proxy", "proxyAuth", "forward", "expose", "proxyLAN"} {
-		if p.Written(key) && c.Device != overlay.DeviceNetstack {
+		if p.Written(key) && c.Device != core.DeviceNetstack {
 			p.Fault(key, fmt.Sprintf("does not work with device: %s", c.Device), "device: netstack")
 		}
 	}

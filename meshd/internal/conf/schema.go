@@ -7,7 +7,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/planetmesh/planetmesh/internal/text/yamldoc"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // schema declares every key of meshd.yaml: its name, when a change takes effect, its field in c, and its parser.
@@ -23,13 +23,13 @@ func (p *parser) schema(c *Config) []setting {
 		declare("interface", onRestart, &c.Interface, p.interfaceName),
 		declare("port", onRestart, &c.Port, port),
 		declare("mtu", onRestart, &c.MTU, number[int](p, minMTU, maxMTU)),
-		declare("device", onRestart, &c.Device, oneOf(p, overlay.DeviceTUN, overlay.DeviceNetstack, overlay.DeviceNone)),
+		declare("device", onRestart, &c.Device, oneOf(p, core.DeviceTUN, core.DeviceNetstack, core.DeviceNone)),
 		declare("datapath", onRestart, &c.Datapath,
-			oneOf(p, overlay.DatapathAuto, overlay.DatapathKernel, overlay.DatapathUserspace, overlay.DatapathWireGuardGo)),
+			oneOf(p, core.DatapathAuto, core.DatapathKernel, core.DatapathUserspace, core.DatapathWireGuardGo)),
 		declare("offload", onRestart, &c.Offload, p.offload),
 		declare("copyDSCP", onRestart, &c.CopyDSCP, p.Bool),
 		declare("metered", onRestart, &c.Metered, p.Bool),
-		declare("portMapping", onRestart, &c.PortMapping, oneOf(p, overlay.PortMappingAuto, overlay.PortMappingOff)),
+		declare("portMapping", onRestart, &c.PortMapping, oneOf(p, core.PortMappingAuto, core.PortMappingOff)),
 		declare("relay", onRestart, &c.Relaying.Off, p.relayOff),
 		declare("relayTLS", onRestart, &c.Relaying.TLS, port),
 		declare("relayRate", onRestart, &c.Relaying.Rate, scalar(p, wantRate, parseByteRate)),

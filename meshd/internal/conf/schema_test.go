@@ -9,7 +9,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/planetmesh/planetmesh/meshd/internal/checks"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 func TestReferenceSaysWhenEachKeyTakesEffect(t *testing.T) {
@@ -18,7 +18,7 @@ func TestReferenceSaysWhenEachKeyTakesEffect(t *testing.T) {
 		t.Fatal(err)
 	}
 	c := Default()
-	c.Device = overlay.DeviceTUN
+	c.Device = core.DeviceTUN
 	for _, s := range c.settings() {
 		row := regexp.MustCompile("(?m)^\\|[^|]*`" + regexp.QuoteMeta(s.name) + "[`.].*\\| " + string(s.effect) + " \\|$")
 		if !row.Match(page) {

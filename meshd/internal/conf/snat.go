@@ -8,7 +8,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/planetmesh/planetmesh/internal/text/yamldoc"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // snat reads the key snat. "true" becomes 0.0.0.0/0 and ::/0, and "false" leaves out empty.
@@ -48,4 +48,4 @@ func (p *parser) needTable(c *Config, key string) {
 }
 
 // hasTable reports whether a gateway that starts with c has its nftables table.
-func (c *Config) hasTable() bool { return c.Device == overlay.DeviceTUN && !c.KeepHost }
+func (c *Config) hasTable() bool { return c.Device == core.DeviceTUN && !c.KeepHost }

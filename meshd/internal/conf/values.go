@@ -14,7 +14,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/text/textfmt"
 	"github.com/planetmesh/planetmesh/internal/text/yamldoc"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
 
@@ -175,6 +175,6 @@ func (p *parser) attachedPrefixes(n *yaml.Node, field string) (out []netip.Prefi
 }
 
 // compatibility reads a release. It does not use oneOf, whose fault would take an unknown release for a misspelt release.
-func (p *parser) compatibility(out *overlay.Compatibility) yamldoc.Read {
-	return yamldoc.ExactWord(&p.Reader, out, overlay.Compatibility04, overlay.Compatibility05)
+func (p *parser) compatibility(out *core.Compatibility) yamldoc.Read {
+	return yamldoc.ExactWord(&p.Reader, out, core.Compatibility04, core.Compatibility05)
 }

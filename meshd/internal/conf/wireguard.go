@@ -13,7 +13,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/planetmesh/planetmesh/internal/text/yamldoc"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 	"github.com/planetmesh/planetmesh/overlay/wireguard"
 )
@@ -202,12 +202,12 @@ func (p *parser) checkWireGuard(c *Config, list []*wireguardPeer, routers []*att
 	if len(list) == 0 {
 		return
 	}
-	if c.Device != overlay.DeviceTUN {
+	if c.Device != core.DeviceTUN {
 		p.Fault("wireguard", fmt.Sprintf("does not work with device: %s", c.Device), "device: tun, or no peers")
 	}
 	for _, w := range list {
 		at := cmp.Or(fieldIfWritten(p, w.at("port")), w.path)
-		if w.Port == cmp.Or(c.Port, overlay.DefaultPort) {
+		if w.Port == cmp.Or(c.Port, core.DefaultPort) {
 			p.Fault(at, fmt.Sprintf("port %d is used by the mesh", w.Port), "another port, such as 51820")
 		}
 		if w.Device() == c.Interface {
@@ -229,7 +229,7 @@ func (p *parser) checkWireGuard(c *Config, list []*wireguardPeer, routers []*att
 		// TakesFrom permits one overlap: a single address within a larger announced LAN, as for a phone.
 		for _, prefix := range w.Prefixes {
 			for _, r := range c.Routes {
-				if overlay.TakesFrom(prefix, r.Prefix) {
+				if core.TakesFrom(prefix, r.Prefix) {
 					p.Fault(w.at("prefixes"), fmt.Sprintf("%v overlaps %v of announce in line %d", prefix, r.Prefix, p.Line("announce")),
 						"it only here; it is announced while the peer is up")
 				}

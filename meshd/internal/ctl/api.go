@@ -7,25 +7,25 @@ import (
 
 	"github.com/planetmesh/planetmesh/meshd/internal/attach"
 	"github.com/planetmesh/planetmesh/meshd/internal/routeset"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
-// Mesh is the part of *overlay.Mesh that the server uses. All methods
+// Mesh is the part of *core.Mesh that the server uses. All methods
 // must be safe for concurrent use.
 type Mesh interface {
-	Status() overlay.Status
-	Matrix(ctx context.Context) overlay.Matrix
-	MatrixHosts(ctx context.Context, hosts []netip.Addr) (overlay.HostMatrix, error)
-	// Resolve gives at least one ID or an error that is overlay.ErrUnknownGateway.
-	Resolve(name string) ([]overlay.GatewayID, error)
-	Ping(ctx context.Context, id overlay.GatewayID) (overlay.PingResult, error)
-	Ticket(req overlay.TicketRequest) (overlay.Ticket, error)
-	WidenGrant(ctx context.Context, req overlay.WidenRequest) (overlay.Widened, error)
+	Status() core.Status
+	Matrix(ctx context.Context) core.Matrix
+	MatrixHosts(ctx context.Context, hosts []netip.Addr) (core.HostMatrix, error)
+	// Resolve gives at least one ID or an error that is core.ErrUnknownGateway.
+	Resolve(name string) ([]core.GatewayID, error)
+	Ping(ctx context.Context, id core.GatewayID) (core.PingResult, error)
+	Ticket(req core.TicketRequest) (core.Ticket, error)
+	WidenGrant(ctx context.Context, req core.WidenRequest) (core.Widened, error)
 	// Watch gives a channel that is closed when ctx or the mesh ends.
-	Watch(ctx context.Context) <-chan overlay.Event
+	Watch(ctx context.Context) <-chan core.Event
 }
 
-var _ Mesh = (*overlay.Mesh)(nil)
+var _ Mesh = (*core.Mesh)(nil)
 
 // Version is the version of the JSON forms of this package.
 const Version = 1
@@ -60,15 +60,15 @@ type Reloaded struct {
 	Restart []string `json:"restart,omitempty"` // keys that have changed and take effect at the next start
 }
 
-// Status is overlay.Status with the routers that are attached to this gateway, and with its route sets.
+// Status is core.Status with the routers that are attached to this gateway, and with its route sets.
 // For a route that this gateway announces, the field Why also names the setting that causes the announcement.
 type Status struct {
-	overlay.Status
+	core.Status
 	Attachments []attach.Status   `json:"attachments,omitempty"` // in the order of the configuration
 	RouteSets   []routeset.Status `json:"routeSets,omitempty"`   // in the order of their names
-	RootCA      *overlay.RootCA   `json:"rootCA,omitempty"`      // missing before 0.3.0
+	RootCA      *core.RootCA      `json:"rootCA,omitempty"`      // missing before 0.3.0
 
-	PeerFindings []overlay.GatewayFindings `json:"peerFindings,omitempty"` // only on request
+	PeerFindings []core.GatewayFindings `json:"peerFindings,omitempty"` // only on request
 }
 
 // RouteSetStore keeps route sets. All methods must be safe for concurrent use.
@@ -96,18 +96,18 @@ type RouteSet struct {
 }
 
 // GrantRequest names the prefixes and roles that AddGrant adds to a member's grant, or that ReleaseGrant withdraws.
-// See overlay.WidenRequest.
+// See core.WidenRequest.
 type GrantRequest struct {
 	Gateway  string         `json:"gateway"`
 	Site     string         `json:"site,omitempty"`
 	Prefixes []netip.Prefix `json:"prefixes"`
-	Roles    overlay.Roles  `json:"roles,omitzero"`
+	Roles    core.Roles     `json:"roles,omitzero"`
 }
 
 // Overlay converts r to the request of package overlay.
-func (r GrantRequest) Overlay() overlay.WidenRequest { return overlay.WidenRequest(r) }
+func (r GrantRequest) Overlay() core.WidenRequest { return core.WidenRequest(r) }
 
-// Grant is what a member may announce after a GrantRequest; see overlay.Widened.
+// Grant is what a member may announce after a GrantRequest; see core.Widened.
 type Grant struct {
 	Version  int            `json:"version"`
 	Gateway  string         `json:"gateway"`
@@ -116,13 +116,13 @@ type Grant struct {
 	Added    []netip.Prefix `json:"added"`
 	Pending  string         `json:"pending,omitempty"` // why the member does not have its new certificate yet
 
-	Roles        overlay.Roles `json:"roles,omitzero"`
-	ChangedRoles overlay.Roles `json:"changedRoles,omitzero"`
-	Strict       bool          `json:"strict,omitempty"` // the gateway announces Added only if its configuration lists them
+	Roles        core.Roles `json:"roles,omitzero"`
+	ChangedRoles core.Roles `json:"changedRoles,omitzero"`
+	Strict       bool       `json:"strict,omitempty"` // the gateway announces Added only if its configuration lists them
 }
 
 // GrantOf is the JSON form of w.
-func GrantOf(w overlay.Widened) Grant {
+func GrantOf(w core.Widened) Grant {
 	g := Grant{Version: Version, Gateway: w.Gateway, Site: w.Site, Prefixes: w.Prefixes, Added: w.Added, Roles: w.Roles, ChangedRoles: w.ChangedRoles}
 	if g.Added == nil {
 		g.Added = []netip.Prefix{} // [] in JSON, and not null
@@ -133,16 +133,16 @@ func GrantOf(w overlay.Widened) Grant {
 	return g
 }
 
-// Routes is the part of overlay.Status that says where packets go.
+// Routes is the part of core.Status that says where packets go.
 type Routes struct {
-	Version   int                      `json:"version"`
-	Routes    []overlay.RouteStatus    `json:"routes"` // ascending by prefix
-	Conflicts []overlay.ConflictStatus `json:"conflicts,omitempty"`
-	Refused   []overlay.RefusedStatus  `json:"refused,omitempty"`
-	Known     []netip.Prefix           `json:"known,omitempty"` // overlay.Mesh.KnownPrefixes; missing before 0.4.0
-	Pools     []netip.Prefix           `json:"pools,omitempty"` // the prefixes of the members that connect only on demand
+	Version   int                   `json:"version"`
+	Routes    []core.RouteStatus    `json:"routes"` // ascending by prefix
+	Conflicts []core.ConflictStatus `json:"conflicts,omitempty"`
+	Refused   []core.RefusedStatus  `json:"refused,omitempty"`
+	Known     []netip.Prefix        `json:"known,omitempty"` // core.Mesh.KnownPrefixes; missing before 0.4.0
+	Pools     []netip.Prefix        `json:"pools,omitempty"` // the prefixes of the members that connect only on demand
 
-	Unreachable []overlay.UnreachableStatus `json:"unreachable,omitempty"`
+	Unreachable []core.UnreachableStatus `json:"unreachable,omitempty"`
 }
 
 // HostsRequest names hosts that every gateway shall measure to.
@@ -151,7 +151,7 @@ type HostsRequest struct {
 }
 
 // MaxHosts is the most hosts in one request. A gateway measures to no more hosts on behalf of another gateway
-// (overlay.Mesh.MatrixHosts).
+// (core.Mesh.MatrixHosts).
 const MaxHosts = 256
 
 // MaxPingTimeout is the longest wait for the answer to a probe. It is shorter than the timeout of a request.
@@ -173,12 +173,12 @@ type Ping struct {
 
 // Probe is the result of one probe. Error is empty if the gateway has answered.
 type Probe struct {
-	overlay.PingResult
+	core.PingResult
 	Error  string `json:"error,omitempty"`
 	Denied bool   `json:"denied,omitempty"` // the cause is the ACL of the destination
 }
 
-// TicketRequest asks for a ticket; see overlay.TicketRequest.
+// TicketRequest asks for a ticket; see core.TicketRequest.
 type TicketRequest struct {
 	Site     string         `json:"site"`
 	Gateway  string         `json:"gateway,omitempty"`
@@ -199,8 +199,8 @@ type TicketRequest struct {
 }
 
 // Overlay converts r to the request of package overlay.
-func (r TicketRequest) Overlay() overlay.TicketRequest {
-	return overlay.TicketRequest(r)
+func (r TicketRequest) Overlay() core.TicketRequest {
+	return core.TicketRequest(r)
 }
 
 // Ticket is the text of a ticket, which is a secret, and the values that the text contains.
@@ -213,16 +213,16 @@ type Ticket struct {
 	Expiry   time.Time        `json:"expiry"`
 	Seeds    []netip.AddrPort `json:"seeds"`
 
-	ID        string           `json:"id"`
-	Uses      int              `json:"uses,omitempty"` // missing for a single-use ticket
-	Ephemeral bool             `json:"ephemeral,omitempty"`
-	Pooled    bool             `json:"pooled,omitempty"`
-	Leaf      bool             `json:"leaf,omitempty"`
-	Existing  []overlay.Member `json:"existing,omitempty"`
+	ID        string        `json:"id"`
+	Uses      int           `json:"uses,omitempty"` // missing for a single-use ticket
+	Ephemeral bool          `json:"ephemeral,omitempty"`
+	Pooled    bool          `json:"pooled,omitempty"`
+	Leaf      bool          `json:"leaf,omitempty"`
+	Existing  []core.Member `json:"existing,omitempty"`
 }
 
 // TicketOf is the JSON form of t, secret included.
-func TicketOf(t overlay.Ticket) Ticket {
+func TicketOf(t core.Ticket) Ticket {
 	out := Ticket{
 		Version:  Version,
 		Text:     t.Text(),

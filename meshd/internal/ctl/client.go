@@ -17,7 +17,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/system/netcopy"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // ErrNotRunning says that no daemon answers on the socket.
@@ -95,7 +95,7 @@ func (c *Client) Status(ctx context.Context) (Status, error) {
 }
 
 // Diagnose is short for Diagnose.Do.
-func (c *Client) Diagnose(ctx context.Context, req DiagnoseRequest) (overlay.Diagnosis, error) {
+func (c *Client) Diagnose(ctx context.Context, req DiagnoseRequest) (core.Diagnosis, error) {
 	return Diagnose.Do(ctx, c, req)
 }
 
@@ -108,7 +108,7 @@ func (c *Client) HasSocket() bool {
 
 // Events calls f with every future event, until ctx ends, f returns an error, or the daemon stops.
 // It returns nil if the daemon stops.
-func (c *Client) Events(ctx context.Context, f func(overlay.Event) error) error {
+func (c *Client) Events(ctx context.Context, f func(core.Event) error) error {
 	resp, err := c.send(ctx, http.MethodGet, "/v1/events", nil)
 	if err != nil {
 		return err
@@ -116,7 +116,7 @@ func (c *Client) Events(ctx context.Context, f func(overlay.Event) error) error 
 	defer resp.Body.Close()
 	dec := json.NewDecoder(resp.Body)
 	for {
-		var e overlay.Event
+		var e core.Event
 		if err := dec.Decode(&e); errors.Is(err, io.EOF) {
 			return nil
 		} else if err != nil {

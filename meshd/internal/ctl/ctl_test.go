@@ -22,7 +22,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 	"github.com/planetmesh/planetmesh/meshd/internal/attach"
 	"github.com/planetmesh/planetmesh/meshd/internal/routeset"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // newDir is a run directory whose path is short enough for a socket.
@@ -52,7 +52,7 @@ func serve(t testing.TB, m Mesh) (client *Client, dir string, stop func() error)
 		RouteSets: new(fakeKeeper),
 		Origin:    func(p netip.Prefix) string { return "origin of " + p.String() },
 	}
-	if mesh, ok := m.(*overlay.Mesh); ok {
+	if mesh, ok := m.(*core.Mesh); ok {
 		s.Trust = mesh.Trust()
 	}
 	ctx, cancel := context.WithCancel(context.Background())
@@ -93,7 +93,7 @@ func TestAttachedRoutersAreInTheStatus(t *testing.T) {
 	if diff := cmp.Diff(want, got.Attachments, cmpopts.EquateComparable(netip.AddrPort{}, netip.Prefix{})); diff != "" {
 		t.Errorf("attachments (-want +got):\n%s", diff)
 	}
-	if got.Version != overlay.StatusVersion || got.Mesh.Name != "planet" {
+	if got.Version != core.StatusVersion || got.Mesh.Name != "planet" {
 		t.Errorf("status %+v, want that of the mesh beside the attachments", got)
 	}
 	cancel()
@@ -112,8 +112,8 @@ func contract(t *testing.T, m Mesh) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if status.Version != overlay.StatusVersion || status.Mesh.Name != "planet" || status.Self.Site != "10" {
-		t.Errorf("status %+v, want version %d of gateway of site 10 in planet", status, overlay.StatusVersion)
+	if status.Version != core.StatusVersion || status.Mesh.Name != "planet" || status.Self.Site != "10" {
+		t.Errorf("status %+v, want version %d of gateway of site 10 in planet", status, core.StatusVersion)
 	}
 	routes, err := GetRoutes.Do(ctx, client, None{})
 	if err != nil || routes.Version != Version || routes.Routes == nil {
@@ -123,7 +123,7 @@ func contract(t *testing.T, m Mesh) {
 		t.Errorf("number of routes in status and routes (-status +routes):\n%s", diff)
 	}
 	matrix, err := GetMatrix.Do(ctx, client, None{})
-	if err != nil || len(matrix.Gateways) == 0 || matrix.Gateways[0].Gateway != "gw-10" || matrix.Cells[0][0].State != overlay.CellSelf {
+	if err != nil || len(matrix.Gateways) == 0 || matrix.Gateways[0].Gateway != "gw-10" || matrix.Cells[0][0].State != core.CellSelf {
 		t.Errorf("matrix %+v, %v, want gw-10 first and its own cell", matrix, err)
 	}
 	host := netip.MustParseAddr("192.168.10.101")
@@ -136,14 +136,14 @@ func contract(t *testing.T, m Mesh) {
 		expectError(t, err, http.StatusBadRequest, "timeout")
 	}
 	_, err = SendPing.Do(ctx, client, PingRequest{To: "nowhere"})
-	expectError(t, err, http.StatusNotFound, overlay.ErrUnknownGateway.Error())
+	expectError(t, err, http.StatusNotFound, core.ErrUnknownGateway.Error())
 
 	before := time.Now()
 	ticket, err := CreateTicket.Do(ctx, client, TicketRequest{Site: "20", Prefixes: []netip.Prefix{netip.MustParsePrefix("192.168.20.0/24")}, TTL: time.Hour})
 	if err != nil {
 		t.Fatal(err)
 	}
-	parsed, err := overlay.ParseTicket(ticket.Text)
+	parsed, err := core.ParseTicket(ticket.Text)
 	if err != nil || parsed.Site() != "20" || parsed.Gateway() != ticket.Gateway || len(ticket.Seeds) == 0 {
 		t.Errorf("ticket %+v parsed to %v, %v, want one for site 20 with seeds", ticket, parsed, err)
 	}
@@ -153,7 +153,7 @@ func contract(t *testing.T, m Mesh) {
 	_, err = CreateTicket.Do(ctx, client, TicketRequest{Site: "30", Prefixes: []netip.Prefix{netip.MustParsePrefix("192.168.20.128/25")}})
 	expectError(t, err, http.StatusConflict, "192.168.20.0/24")
 	_, err = AddGrant.Do(ctx, client, GrantRequest{Gateway: "gw-77", Prefixes: []netip.Prefix{netip.MustParsePrefix("10.128.0.0/18")}})
-	expectError(t, err, http.StatusNotFound, overlay.ErrUnknownGateway.Error())
+	expectError(t, err, http.StatusNotFound, core.ErrUnknownGateway.Error())
 
 	events, err := client.send(ctx, http.MethodGet, "/v1/events", nil)
 	if err != nil {
@@ -214,7 +214,7 @@ func TestRoutesTellWhereTheyComeFrom(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, list := range [][]overlay.RouteStatus{routes.Routes, status.Routes} {
+	for _, list := range [][]core.RouteStatus{routes.Routes, status.Routes} {
 		for _, r := range list {
 			want := "only offer"
 			if r.Local {
@@ -266,7 +266,7 @@ func TestGrantsTellWhatIsPending(t *testing.T) {
 	if err != nil || got.Version != Version || got.Site != "20" || !slices.Equal(got.Added, more) || got.Pending != "" {
 		t.Errorf("grant %+v, %v", got, err)
 	}
-	if got, err = AddGrant.Do(t.Context(), client, GrantRequest{Gateway: "gw-30", Prefixes: more}); err != nil || got.Pending != overlay.ErrNoPath.Error() {
+	if got, err = AddGrant.Do(t.Context(), client, GrantRequest{Gateway: "gw-30", Prefixes: more}); err != nil || got.Pending != core.ErrNoPath.Error() {
 		t.Errorf("grant of a member that is away: %+v, %v", got, err)
 	}
 	_, err = AddGrant.Do(t.Context(), client, GrantRequest{Gateway: "gw-20", Site: "30", Prefixes: more})
@@ -280,7 +280,7 @@ func TestPingAsksEveryGatewayThatIsMeant(t *testing.T) {
 	if err != nil || len(ping.Probes) != 3 {
 		t.Fatalf("ping %+v, %v, want three probes", ping, err)
 	}
-	if p := ping.Probes[0]; p.Gateway != "gw-30" || p.Site != "30" || p.Error != overlay.ErrNoPath.Error() {
+	if p := ping.Probes[0]; p.Gateway != "gw-30" || p.Site != "30" || p.Error != core.ErrNoPath.Error() {
 		t.Errorf("probe %+v, want gw-30 named although it has no path", p)
 	}
 	if p := ping.Probes[1]; p.Gateway != "gw-20" || p.Error != "" || p.RTT != 12*time.Millisecond || p.Via != "data" {
@@ -294,16 +294,16 @@ func TestPingAsksEveryGatewayThatIsMeant(t *testing.T) {
 func TestEventsArriveOneByOne(t *testing.T) {
 	m := newFakeMesh(t)
 	client, _, _ := serve(t, m)
-	want := []overlay.Event{
-		{Kind: overlay.EventPeerUp, Gateway: "gw-20", Path: netip.MustParseAddrPort("10.4.0.91:17946")},
-		{Kind: overlay.EventRouteAdded, Prefix: netip.MustParsePrefix("192.168.20.0/24")},
+	want := []core.Event{
+		{Kind: core.EventPeerUp, Gateway: "gw-20", Path: netip.MustParseAddrPort("10.4.0.91:17946")},
+		{Kind: core.EventRouteAdded, Prefix: netip.MustParsePrefix("192.168.20.0/24")},
 	}
 	enough := errors.New("enough")
-	got := make(chan overlay.Event)
+	got := make(chan core.Event)
 	ended := make(chan error, 1)
 	go func() { // ends after as many events as are wanted
 		n := 0
-		ended <- client.Events(t.Context(), func(e overlay.Event) error {
+		ended <- client.Events(t.Context(), func(e core.Event) error {
 			got <- e
 			if n++; n == len(want) {
 				return enough
@@ -331,7 +331,7 @@ func TestServerEndsWhileEventsAndRequestsAreOpen(t *testing.T) {
 	m.blocked = make(chan struct{})
 	client, _, stop := serve(t, m)
 	events, matrix := make(chan error, 1), make(chan error, 1)
-	go func() { events <- client.Events(t.Context(), func(overlay.Event) error { return nil }) }() // ends with the server
+	go func() { events <- client.Events(t.Context(), func(core.Event) error { return nil }) }() // ends with the server
 	testwait.True(t, "a watcher", func() bool { return m.watching() == 1 })
 	go func() { // ends with the server
 		_, err := GetMatrix.Do(t.Context(), client, None{})

@@ -11,7 +11,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 func readReference(t *testing.T) string {
@@ -49,7 +49,7 @@ func TestReferenceListsEveryField(t *testing.T) {
 	for _, call := range calls {
 		collectObjects(reflect.TypeOf(call), objects)
 	}
-	for _, typ := range []reflect.Type{reflect.TypeFor[overlay.PeerStatus](), reflect.TypeFor[overlay.Event](), reflect.TypeFor[FlowTest]()} {
+	for _, typ := range []reflect.Type{reflect.TypeFor[core.PeerStatus](), reflect.TypeFor[core.Event](), reflect.TypeFor[FlowTest]()} {
 		if len(objects[typ]) == 0 {
 			t.Errorf("the search for JSON objects missed %v", typ)
 		}

@@ -4,20 +4,20 @@ import (
 	"context"
 	"errors"
 
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // NewDocument is the request of PlanDocument and ApplyDocument.
 type NewDocument struct {
-	overlay.Document
-	overlay.DocumentOptions
+	core.Document
+	core.DocumentOptions
 }
 
-func (s *Server) document(ctx context.Context, _ None) (overlay.Document, error) {
+func (s *Server) document(ctx context.Context, _ None) (core.Document, error) {
 	return s.Trust.Document(ctx)
 }
 
-func (s *Server) planDocument(ctx context.Context, in NewDocument) (overlay.DocumentPlan, error) {
+func (s *Server) planDocument(ctx context.Context, in NewDocument) (core.DocumentPlan, error) {
 	plan, err := s.Trust.PlanDocument(ctx, in.Document, in.DocumentOptions)
 	return plan, refusedDocument(err)
 }
@@ -25,7 +25,7 @@ func (s *Server) planDocument(ctx context.Context, in NewDocument) (overlay.Docu
 // refusedDocument turns the error of a plan into a bad request, because the submitted document or file is at fault.
 // The errors that say that this gateway is no signer or no issuer keep their own HTTP status and hint.
 func refusedDocument(err error) error {
-	if errors.Is(err, overlay.ErrNotSigner) || errors.Is(err, overlay.ErrNotIssuer) {
+	if errors.Is(err, core.ErrNotSigner) || errors.Is(err, core.ErrNotIssuer) {
 		return err
 	}
 	return badRequest(err)

@@ -6,7 +6,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/meshd/internal/attach"
 	"github.com/planetmesh/planetmesh/meshd/internal/routeset"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // ErrEmbedded refuses a request that needs the daemon's configuration file, route sets or WireGuard peers.
@@ -18,7 +18,7 @@ var ErrEmbedded = &Error{
 
 // NewServer returns a server for the requests that a mesh can answer by itself. A Go program that embeds a mesh uses the
 // server as it is. The daemon then sets the fields for reloads, route sets, attachments and peer keys.
-func NewServer(mesh *overlay.Mesh, about About) *Server {
+func NewServer(mesh *core.Mesh, about About) *Server {
 	return &Server{
 		Mesh:      mesh,
 		About:     about,

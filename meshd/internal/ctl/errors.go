@@ -7,7 +7,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/diagnostics/inputerr"
 	"github.com/planetmesh/planetmesh/meshd/internal/routeset"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // An answer method returns an ordinary error. Server.fail turns that error into an HTTP status code and a JSON body with
@@ -46,13 +46,13 @@ func (s *Server) fail(w http.ResponseWriter, err error) {
 	switch refusal, hasOwnHint := errors.AsType[*Error](err); {
 	case hasOwnHint:
 		body.Hint = refusal.Hint
-	case errors.Is(err, overlay.ErrNotIssuer):
+	case errors.Is(err, core.ErrNotIssuer):
 		if status := s.trustStatus(); len(status.Self.Issuers) > 0 {
 			body.Hint = status.issuerHint()
 		}
-	case errors.Is(err, overlay.ErrNotSigner):
+	case errors.Is(err, core.ErrNotSigner):
 		body.Hint = "run this on a signer, which meshd policy show names, or run meshd issuer add GATEWAY there; if all signers are lost: docs/reference/overrides.md"
-	case errors.Is(err, overlay.ErrNoAuthority):
+	case errors.Is(err, core.ErrNoAuthority):
 		body.Hint = s.trustStatus().rootKeyHint("meshd certificate request --help")
 	}
 	s.write(w, statusOf(err), body)
@@ -66,10 +66,10 @@ func statusOf(err error) int {
 	if e, ok := errors.AsType[*requestError](err); ok {
 		return e.code
 	}
-	if _, ok := errors.AsType[*overlay.OverlapError](err); ok {
+	if _, ok := errors.AsType[*core.OverlapError](err); ok {
 		return http.StatusConflict
 	}
-	if _, ok := errors.AsType[*overlay.GrantError](err); ok {
+	if _, ok := errors.AsType[*core.GrantError](err); ok {
 		return http.StatusForbidden
 	}
 	if _, ok := errors.AsType[*routeset.Fault](err); ok {
@@ -79,15 +79,15 @@ func statusOf(err error) int {
 		return http.StatusConflict
 	}
 	switch {
-	case errors.Is(err, overlay.ErrUnknownGateway), errors.Is(err, overlay.ErrUnknownTicket), errors.Is(err, routeset.ErrUnknown):
+	case errors.Is(err, core.ErrUnknownGateway), errors.Is(err, core.ErrUnknownTicket), errors.Is(err, routeset.ErrUnknown):
 		return http.StatusNotFound
-	case errors.Is(err, overlay.ErrNoStandby), errors.Is(err, overlay.ErrRemovesItself), errors.Is(err, overlay.ErrTicketUsed):
+	case errors.Is(err, core.ErrNoStandby), errors.Is(err, core.ErrRemovesItself), errors.Is(err, core.ErrTicketUsed):
 		return http.StatusConflict
-	case errors.Is(err, overlay.ErrImpairment), errors.Is(err, overlay.ErrInvalidFlow), errors.Is(err, overlay.ErrTicketRequest):
+	case errors.Is(err, core.ErrImpairment), errors.Is(err, core.ErrInvalidFlow), errors.Is(err, core.ErrTicketRequest):
 		return http.StatusBadRequest
-	case errors.Is(err, overlay.ErrNotIssuer), errors.Is(err, overlay.ErrNotSigner), errors.Is(err, overlay.ErrNoAuthority), errors.Is(err, overlay.ErrRecoverySecret):
+	case errors.Is(err, core.ErrNotIssuer), errors.Is(err, core.ErrNotSigner), errors.Is(err, core.ErrNoAuthority), errors.Is(err, core.ErrRecoverySecret):
 		return http.StatusForbidden
-	case errors.Is(err, overlay.ErrNoPath), errors.Is(err, overlay.ErrClosed):
+	case errors.Is(err, core.ErrNoPath), errors.Is(err, core.ErrClosed):
 		return http.StatusServiceUnavailable
 	}
 	return http.StatusInternalServerError

@@ -12,32 +12,32 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/meshd/internal/routeset"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // fakeMesh is a mesh of three gateways that exist only in its answers: gw-10
 // is this one, gw-20 answers, gw-30 does not. Tickets come from a real
 // authority in memory.
 type fakeMesh struct {
-	store *overlay.MemStore
+	store *core.MemStore
 	local bool // Status has a route that is announced here
 
 	mu       sync.Mutex // guards all below
-	watchers []chan overlay.Event
+	watchers []chan core.Event
 	hosts    []netip.Addr
 	blocked  chan struct{} // if not nil, Matrix sends on it and waits for its context
 }
 
 var (
-	id20 = overlay.GatewayID{15: 20}
-	id30 = overlay.GatewayID{15: 30}
-	id40 = overlay.GatewayID{15: 40} // takes probes and never answers
+	id20 = core.GatewayID{15: 20}
+	id30 = core.GatewayID{15: 30}
+	id40 = core.GatewayID{15: 40} // takes probes and never answers
 )
 
 func newFakeMesh(t testing.TB) *fakeMesh {
 	t.Helper()
-	f := &fakeMesh{store: new(overlay.MemStore)}
-	_, err := overlay.Init(f.store, overlay.InitRequest{
+	f := &fakeMesh{store: new(core.MemStore)}
+	_, err := core.Init(f.store, core.InitRequest{
 		Mesh: "planet", Site: "10", Prefixes: []netip.Prefix{netip.MustParsePrefix("192.168.10.0/24")},
 	})
 	if err != nil {
@@ -46,27 +46,27 @@ func newFakeMesh(t testing.TB) *fakeMesh {
 	return f
 }
 
-func (f *fakeMesh) Status() overlay.Status {
-	s := overlay.Status{
-		Version: overlay.StatusVersion,
-		Mesh:    overlay.MeshStatus{Name: "planet", ID: "00"},
-		Self:    overlay.SelfStatus{Gateway: "gw-10", Site: "10", Overlay: netip.MustParseAddr("fd00::1")},
-		Peers: []overlay.PeerStatus{
-			{Gateway: "gw-20", Site: "20", ID: id20.String(), State: overlay.PeerUp, RTT: 12 * time.Millisecond},
-			{Gateway: "gw-30", Site: "30", ID: id30.String(), State: overlay.PeerKnown},
+func (f *fakeMesh) Status() core.Status {
+	s := core.Status{
+		Version: core.StatusVersion,
+		Mesh:    core.MeshStatus{Name: "planet", ID: "00"},
+		Self:    core.SelfStatus{Gateway: "gw-10", Site: "10", Overlay: netip.MustParseAddr("fd00::1")},
+		Peers: []core.PeerStatus{
+			{Gateway: "gw-20", Site: "20", ID: id20.String(), State: core.PeerUp, RTT: 12 * time.Millisecond},
+			{Gateway: "gw-30", Site: "30", ID: id30.String(), State: core.PeerKnown},
 		},
-		Routes: []overlay.RouteStatus{{Prefix: netip.MustParsePrefix("192.168.20.0/24"), Site: "20", Gateway: "gw-20", Why: "only offer"}},
-		Refused: []overlay.RefusedStatus{
+		Routes: []core.RouteStatus{{Prefix: netip.MustParsePrefix("192.168.20.0/24"), Site: "20", Gateway: "gw-20", Why: "only offer"}},
+		Refused: []core.RefusedStatus{
 			{Prefix: netip.MustParsePrefix("192.168.30.0/24"), Gateway: "gw-30", Reason: "collides"},
 		},
 	}
 	if f.local {
-		s.Routes = append(s.Routes, overlay.RouteStatus{Prefix: netip.MustParsePrefix("192.168.10.0/24"), Site: "10", Gateway: "gw-10", Local: true, Why: "announced here"})
+		s.Routes = append(s.Routes, core.RouteStatus{Prefix: netip.MustParsePrefix("192.168.10.0/24"), Site: "10", Gateway: "gw-10", Local: true, Why: "announced here"})
 	}
 	return s
 }
 
-func (f *fakeMesh) Matrix(ctx context.Context) overlay.Matrix {
+func (f *fakeMesh) Matrix(ctx context.Context) core.Matrix {
 	f.mu.Lock()
 	blocked := f.blocked
 	f.mu.Unlock()
@@ -74,59 +74,59 @@ func (f *fakeMesh) Matrix(ctx context.Context) overlay.Matrix {
 		blocked <- struct{}{}
 		<-ctx.Done()
 	}
-	return overlay.Matrix{
+	return core.Matrix{
 		Version:  1,
-		Gateways: []overlay.MatrixGateway{{Gateway: "gw-10", Site: "10"}},
-		Cells:    [][]overlay.MatrixCell{{{State: overlay.CellSelf}}},
+		Gateways: []core.MatrixGateway{{Gateway: "gw-10", Site: "10"}},
+		Cells:    [][]core.MatrixCell{{{State: core.CellSelf}}},
 	}
 }
 
-func (f *fakeMesh) MatrixHosts(_ context.Context, hosts []netip.Addr) (overlay.HostMatrix, error) {
+func (f *fakeMesh) MatrixHosts(_ context.Context, hosts []netip.Addr) (core.HostMatrix, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.hosts = hosts
-	cells := make([]overlay.MatrixCell, len(hosts))
+	cells := make([]core.MatrixCell, len(hosts))
 	for i := range cells {
-		cells[i].State = overlay.CellDown
+		cells[i].State = core.CellDown
 	}
-	return overlay.HostMatrix{
+	return core.HostMatrix{
 		Version:  1,
-		Gateways: []overlay.MatrixGateway{{Gateway: "gw-10", Site: "10"}},
+		Gateways: []core.MatrixGateway{{Gateway: "gw-10", Site: "10"}},
 		Hosts:    hosts,
-		Cells:    [][]overlay.MatrixCell{cells},
+		Cells:    [][]core.MatrixCell{cells},
 	}, nil
 }
 
-func (f *fakeMesh) Resolve(name string) ([]overlay.GatewayID, error) {
+func (f *fakeMesh) Resolve(name string) ([]core.GatewayID, error) {
 	switch name {
 	case "gw-20", "20":
-		return []overlay.GatewayID{id20}, nil
+		return []core.GatewayID{id20}, nil
 	case "all":
-		return []overlay.GatewayID{id30, id20, id40}, nil
+		return []core.GatewayID{id30, id20, id40}, nil
 	}
-	return nil, fmt.Errorf("%q: %w", name, overlay.ErrUnknownGateway)
+	return nil, fmt.Errorf("%q: %w", name, core.ErrUnknownGateway)
 }
 
-func (f *fakeMesh) Ping(ctx context.Context, id overlay.GatewayID) (overlay.PingResult, error) {
+func (f *fakeMesh) Ping(ctx context.Context, id core.GatewayID) (core.PingResult, error) {
 	switch id {
 	case id30:
-		return overlay.PingResult{}, overlay.ErrNoPath
+		return core.PingResult{}, core.ErrNoPath
 	case id40:
 		<-ctx.Done()
-		return overlay.PingResult{}, fmt.Errorf("ping gw-40: %w", ctx.Err())
+		return core.PingResult{}, fmt.Errorf("ping gw-40: %w", ctx.Err())
 	}
-	return overlay.PingResult{
+	return core.PingResult{
 		Gateway: "gw-20", Site: "20", Path: netip.MustParseAddrPort("10.4.0.91:17946"),
 		PathRTT: 11 * time.Millisecond, RTT: 12 * time.Millisecond, Via: "data",
 	}, nil
 }
 
-func (f *fakeMesh) Ticket(req overlay.TicketRequest) (overlay.Ticket, error) {
-	return overlay.NewTicket(f.store, req, []netip.AddrPort{netip.MustParseAddrPort("10.4.0.90:17946")})
+func (f *fakeMesh) Ticket(req core.TicketRequest) (core.Ticket, error) {
+	return core.NewTicket(f.store, req, []netip.AddrPort{netip.MustParseAddrPort("10.4.0.90:17946")})
 }
 
-func (f *fakeMesh) Watch(ctx context.Context) <-chan overlay.Event {
-	c := make(chan overlay.Event, 8)
+func (f *fakeMesh) Watch(ctx context.Context) <-chan core.Event {
+	c := make(chan core.Event, 8)
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.watchers = append(f.watchers, c)
@@ -144,7 +144,7 @@ func (f *fakeMesh) Watch(ctx context.Context) <-chan overlay.Event {
 	return c
 }
 
-func (f *fakeMesh) emit(e overlay.Event) {
+func (f *fakeMesh) emit(e core.Event) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for _, c := range f.watchers {
@@ -159,15 +159,15 @@ func (f *fakeMesh) watching() int {
 }
 
 // WidenGrant takes what it is asked for: the member gw-20 is there, gw-30 is away.
-func (f *fakeMesh) WidenGrant(_ context.Context, req overlay.WidenRequest) (overlay.Widened, error) {
-	out := overlay.Widened{Gateway: req.Gateway, Site: "20", Prefixes: req.Prefixes, Added: req.Prefixes}
+func (f *fakeMesh) WidenGrant(_ context.Context, req core.WidenRequest) (core.Widened, error) {
+	out := core.Widened{Gateway: req.Gateway, Site: "20", Prefixes: req.Prefixes, Added: req.Prefixes}
 	switch {
 	case req.Gateway == "gw-30":
-		out.Site, out.Pending = "30", overlay.ErrNoPath
+		out.Site, out.Pending = "30", core.ErrNoPath
 	case req.Gateway != "gw-20":
-		return overlay.Widened{}, overlay.ErrUnknownGateway
+		return core.Widened{}, core.ErrUnknownGateway
 	case req.Site != "" && req.Site != "20":
-		return overlay.Widened{}, &overlay.OverlapError{Prefix: req.Prefixes[0], Other: req.Prefixes[0], Site: req.Site}
+		return core.Widened{}, &core.OverlapError{Prefix: req.Prefixes[0], Other: req.Prefixes[0], Site: req.Site}
 	}
 	return out, nil
 }
@@ -185,7 +185,7 @@ func (k *fakeKeeper) Put(_ context.Context, set routeset.Set) (bool, error) {
 		return false, &routeset.Error{Name: "bad", Err: errors.New("does not fit")}
 	}
 	if set.Name == "foreign" {
-		return false, &routeset.Error{Name: "foreign", Err: &overlay.GrantError{Prefix: set.Announce[0]}}
+		return false, &routeset.Error{Name: "foreign", Err: &core.GrantError{Prefix: set.Announce[0]}}
 	}
 	if k.sets == nil {
 		k.sets = make(map[string]routeset.Set)

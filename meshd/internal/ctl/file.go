@@ -5,7 +5,7 @@ import (
 	"errors"
 	"net/http"
 
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // This file serves meshd export, plan and apply, which work on the organisation file (docs/reference/organisation-file.md).
@@ -14,19 +14,19 @@ import (
 
 // ExportedFile is the answer to ExportFile.
 type ExportedFile struct {
-	overlay.OrganisationFile
-	Outside []string `json:"outside,omitempty"` // the settings that no file sets; see overlay.Trust.OutsideFile
+	core.OrganisationFile
+	Outside []string `json:"outside,omitempty"` // the settings that no file sets; see core.Trust.OutsideFile
 }
 
 // NewFile is the request of PlanFile and ApplyFile.
 type NewFile struct {
-	overlay.OrganisationFile
-	overlay.FileOptions
+	core.OrganisationFile
+	core.FileOptions
 }
 
 // FilePlan is the answer to PlanFile.
 type FilePlan struct {
-	overlay.FilePlan
+	core.FilePlan
 	Outside []string `json:"outside,omitempty"` // as in ExportedFile
 }
 
@@ -54,7 +54,7 @@ func (s *Server) planFile(ctx context.Context, in NewFile) (FilePlan, error) {
 
 func (s *Server) applyFile(ctx context.Context, in NewFile) (out AppliedFile, _ error) {
 	applied, err := s.Trust.ApplyFile(ctx, in.OrganisationFile, in.FileOptions)
-	if errors.Is(err, overlay.ErrStaleFile) || errors.Is(err, overlay.ErrNotReviewed) {
+	if errors.Is(err, core.ErrStaleFile) || errors.Is(err, core.ErrNotReviewed) {
 		return out, &Error{Status: http.StatusConflict, Message: err.Error(), Hint: "meshd plan shows the present differences"}
 	}
 	for _, t := range applied.Tickets {

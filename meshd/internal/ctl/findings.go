@@ -5,19 +5,19 @@ import (
 	"net/http"
 	"time"
 
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
-// Overview is the part of overlay.Mesh that asks the gateways of the organisation for their findings.
+// Overview is the part of core.Mesh that asks the gateways of the organisation for their findings.
 type Overview interface {
-	AllFindings(context.Context) []overlay.GatewayFindings
-	PeerFindings(context.Context) []overlay.GatewayFindings
+	AllFindings(context.Context) []core.GatewayFindings
+	PeerFindings(context.Context) []core.GatewayFindings
 }
 
 // Findings is the answer to GetFindings: the findings of every permanent member of the organisation.
 type Findings struct {
-	Version  int                       `json:"version"`
-	Gateways []overlay.GatewayFindings `json:"gateways"`
+	Version  int                    `json:"version"`
+	Gateways []core.GatewayFindings `json:"gateways"`
 }
 
 // peerFindingsWait is how long a status waits for peers: a QUIC handshake and a request over an intercontinental path.

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 func FuzzRequestsAreAnsweredInJSON(f *testing.F) {
@@ -52,5 +52,5 @@ func FuzzRequestsAreAnsweredInJSON(f *testing.F) {
 // noPeers is an Overview without findings.
 type noPeers struct{}
 
-func (noPeers) AllFindings(context.Context) []overlay.GatewayFindings  { return nil }
-func (noPeers) PeerFindings(context.Context) []overlay.GatewayFindings { return nil }
+func (noPeers) AllFindings(context.Context) []core.GatewayFindings  { return nil }
+func (noPeers) PeerFindings(context.Context) []core.GatewayFindings { return nil }

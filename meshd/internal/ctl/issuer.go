@@ -4,19 +4,19 @@ import (
 	"context"
 	"slices"
 
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // Listing has members and tickets of an issuer: either all members or all tickets, or those that a request affects.
 type Listing struct {
-	Version int                    `json:"version"`
-	Members []overlay.Member       `json:"members,omitzero"`
-	Tickets []overlay.TicketStatus `json:"tickets,omitzero"`
+	Version int                 `json:"version"`
+	Members []core.Member       `json:"members,omitzero"`
+	Tickets []core.TicketStatus `json:"tickets,omitzero"`
 }
 
 // listing calls list with the issuer of this gateway, and returns the result as a Listing. It fails on a gateway that is no
-// issuer. overlay.Removal serves only as a pair of members and tickets here, also for calls that remove nothing.
-func (s *Server) listing(list func(*overlay.Issuer) (overlay.Removal, error)) (Listing, error) {
+// issuer. core.Removal serves only as a pair of members and tickets here, also for calls that remove nothing.
+func (s *Server) listing(list func(*core.Issuer) (core.Removal, error)) (Listing, error) {
 	issuer, err := s.Issuer()
 	if err != nil {
 		return Listing{}, err
@@ -26,34 +26,34 @@ func (s *Server) listing(list func(*overlay.Issuer) (overlay.Removal, error)) (L
 }
 
 func (s *Server) listGrants(_ context.Context, _ None) (Listing, error) {
-	return s.listing(func(i *overlay.Issuer) (overlay.Removal, error) { return overlay.Removal{Members: i.Members()}, nil })
+	return s.listing(func(i *core.Issuer) (core.Removal, error) { return core.Removal{Members: i.Members()}, nil })
 }
 
 func (s *Server) listTickets(_ context.Context, _ None) (Listing, error) {
-	return s.listing(func(i *overlay.Issuer) (overlay.Removal, error) { return overlay.Removal{Tickets: i.Tickets()}, nil })
+	return s.listing(func(i *core.Issuer) (core.Removal, error) { return core.Removal{Tickets: i.Tickets()}, nil })
 }
 
 // listAllTickets is listTickets with the open single-use tickets of the other issuers.
 func (s *Server) listAllTickets(_ context.Context, _ None) (Listing, error) {
-	return s.listing(func(i *overlay.Issuer) (overlay.Removal, error) {
-		return overlay.Removal{Tickets: append(i.Tickets(), i.OtherTickets()...)}, nil
+	return s.listing(func(i *core.Issuer) (core.Removal, error) {
+		return core.Removal{Tickets: append(i.Tickets(), i.OtherTickets()...)}, nil
 	})
 }
 
 func (s *Server) cancelTicket(_ context.Context, id Name) (Listing, error) {
-	return s.listing(func(i *overlay.Issuer) (overlay.Removal, error) {
+	return s.listing(func(i *core.Issuer) (core.Removal, error) {
 		t, err := i.Cancel(string(id))
-		return overlay.Removal{Tickets: []overlay.TicketStatus{t}}, err
+		return core.Removal{Tickets: []core.TicketStatus{t}}, err
 	})
 }
 
 // planRemoval is a dry run of removeMember: it lists what would be revoked. name is a gateway or a site.
 func (s *Server) planRemoval(_ context.Context, name Name) (Listing, error) {
-	return s.listing(func(i *overlay.Issuer) (overlay.Removal, error) { return i.Removal(string(name)) })
+	return s.listing(func(i *core.Issuer) (core.Removal, error) { return i.Removal(string(name)) })
 }
 
 func (s *Server) removeMember(_ context.Context, name Name) (Listing, error) {
-	return s.listing(func(i *overlay.Issuer) (overlay.Removal, error) { return i.Remove(string(name)) })
+	return s.listing(func(i *core.Issuer) (core.Removal, error) { return i.Remove(string(name)) })
 }
 
 func (s *Server) releaseGrant(ctx context.Context, req GrantRequest) (Grant, error) {
@@ -83,10 +83,10 @@ func (s *Server) grant(ctx context.Context, req GrantRequest) (Grant, error) {
 
 // grantIn is GrantOf, and also sets Grant.Strict if status says that the member is strict. A strict gateway announces
 // an added prefix only if its configuration lists the prefix.
-func grantIn(status overlay.Status, w overlay.Widened) Grant {
+func grantIn(status core.Status, w core.Widened) Grant {
 	g := GrantOf(w)
 	isStrictSelf := status.Self.Gateway == g.Gateway && status.Self.Strict
-	isStrictPeer := func(p overlay.PeerStatus) bool { return p.Gateway == g.Gateway && p.Site == g.Site && p.Strict }
+	isStrictPeer := func(p core.PeerStatus) bool { return p.Gateway == g.Gateway && p.Site == g.Site && p.Strict }
 	g.Strict = isStrictSelf || slices.ContainsFunc(status.Peers, isStrictPeer)
 	return g
 }

@@ -6,13 +6,13 @@ import (
 	"net/netip"
 	"testing"
 
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 func TestRealMeshKeepsTheContract(t *testing.T) {
 	t.Parallel()
-	store := new(overlay.MemStore)
-	_, err := overlay.Init(store, overlay.InitRequest{
+	store := new(core.MemStore)
+	_, err := core.Init(store, core.InitRequest{
 		Mesh: "planet", Site: "10", Prefixes: []netip.Prefix{netip.MustParsePrefix("192.168.10.0/24")},
 	})
 	if err != nil {
@@ -26,9 +26,9 @@ func TestRealMeshKeepsTheContract(t *testing.T) {
 	if err := conn.Close(); err != nil {
 		t.Fatal(err)
 	}
-	m, err := overlay.Open(t.Context(), overlay.Config{
+	m, err := core.Open(t.Context(), core.Config{
 		Store:     store,
-		Device:    overlay.DeviceNone,
+		Device:    core.DeviceNone,
 		Port:      port,
 		Endpoints: []netip.AddrPort{netip.AddrPortFrom(netip.AddrFrom4([4]byte{127, 0, 0, 1}), port)},
 	})

@@ -7,7 +7,7 @@ import (
 	"net/http"
 	"time"
 
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // NewPolicy is the request of SetPolicy. A policy is the text of the organisation's ACL.
@@ -19,17 +19,17 @@ type NewPolicy struct {
 
 // FlowTest asks for the verdict on a flow.
 type FlowTest struct {
-	overlay.Flow
+	core.Flow
 	Policy *Text `json:"policy,omitempty"` // an ACL to try; nil means the ACL in effect
 }
 
 // Hits is the answer to PolicyHits.
 type Hits struct {
-	Version int                `json:"version"`
-	Rules   []overlay.RuleHits `json:"rules"`
+	Version int             `json:"version"`
+	Rules   []core.RuleHits `json:"rules"`
 }
 
-func (s *Server) policy(_ context.Context, _ None) (overlay.Policy, error) {
+func (s *Server) policy(_ context.Context, _ None) (core.Policy, error) {
 	return s.Trust.Policy(), nil
 }
 
@@ -56,18 +56,18 @@ func (s *Server) setPolicy(ctx context.Context, in NewPolicy) (None, error) {
 
 func (s *Server) confirmPolicy(_ context.Context, _ None) (None, error) {
 	err := s.Trust.ConfirmPolicy()
-	if errors.Is(err, overlay.ErrNothingToConfirm) {
+	if errors.Is(err, core.ErrNothingToConfirm) {
 		err = &requestError{http.StatusConflict, err.Error()}
 	}
 	return None{}, err
 }
 
-func (s *Server) testPolicy(ctx context.Context, in FlowTest) (overlay.Verdict, error) {
+func (s *Server) testPolicy(ctx context.Context, in FlowTest) (core.Verdict, error) {
 	if in.Policy == nil {
 		return s.Trust.Judge(ctx, in.Flow)
 	}
 	verdict, err := s.Trust.TryPolicy(cmp.Or(in.Policy.File, "policy"), in.Policy.Text, in.Flow)
-	if errors.Is(err, overlay.ErrUnknownGateway) {
+	if errors.Is(err, core.ErrUnknownGateway) {
 		return verdict, err // keeps the status "not found"
 	}
 	return verdict, badRequest(err)

@@ -7,20 +7,20 @@ import (
 	"net/http"
 	"time"
 
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
-func (s *Server) matrix(ctx context.Context, _ None) (overlay.Matrix, error) {
+func (s *Server) matrix(ctx context.Context, _ None) (core.Matrix, error) {
 	return s.Mesh.Matrix(ctx), nil
 }
 
-func (s *Server) hosts(ctx context.Context, req HostsRequest) (overlay.HostMatrix, error) {
+func (s *Server) hosts(ctx context.Context, req HostsRequest) (core.HostMatrix, error) {
 	if n := len(req.Hosts); n == 0 || n > MaxHosts {
-		return overlay.HostMatrix{}, &requestError{http.StatusBadRequest, fmt.Sprintf("%d hosts: want 1 to %d", n, MaxHosts)}
+		return core.HostMatrix{}, &requestError{http.StatusBadRequest, fmt.Sprintf("%d hosts: want 1 to %d", n, MaxHosts)}
 	}
 	for _, h := range req.Hosts {
 		if !h.IsValid() {
-			return overlay.HostMatrix{}, &requestError{http.StatusBadRequest, "an empty host: want an address"}
+			return core.HostMatrix{}, &requestError{http.StatusBadRequest, "an empty host: want an address"}
 		}
 	}
 	return s.Mesh.MatrixHosts(ctx, req.Hosts)
@@ -55,14 +55,14 @@ func (s *Server) ping(ctx context.Context, req PingRequest) (Ping, error) {
 }
 
 // probe sends one probe and names the gateway even if it does not answer.
-func (s *Server) probe(ctx context.Context, id overlay.GatewayID, timeout time.Duration) Probe {
+func (s *Server) probe(ctx context.Context, id core.GatewayID, timeout time.Duration) Probe {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	result, err := s.Mesh.Ping(ctx, id)
 	if err == nil {
 		return Probe{PingResult: result}
 	}
-	p := Probe{PingResult: overlay.PingResult{Gateway: id.String()}, Error: err.Error(), Denied: errors.Is(err, overlay.ErrDenied)}
+	p := Probe{PingResult: core.PingResult{Gateway: id.String()}, Error: err.Error(), Denied: errors.Is(err, core.ErrDenied)}
 	if errors.Is(err, context.DeadlineExceeded) {
 		p.Error = fmt.Sprintf("no answer within %v", timeout)
 	}

@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/meshd/internal/attach"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // Default bounds of one request. The slowest answers are those of the matrix, which waits 2 s for gateways, and of a ping.
@@ -35,9 +35,9 @@ type bounds struct {
 
 var (
 	// surveyBounds are for the WAN emulation, and for the survey that measures its links.
-	surveyBounds = bounds{64 << 20, 2 * requestTimeout}                  // the body lists all pairs of sites, and a survey takes time
-	policyBounds = bounds{6*overlay.MaxPolicy + maxBody, requestTimeout} // JSON escapes a character with up to six bytes
-	fileBounds   = bounds{8 << 20, 3 * time.Minute}                      // enough for thousands of sites on a small router
+	surveyBounds = bounds{64 << 20, 2 * requestTimeout}               // the body lists all pairs of sites, and a survey takes time
+	policyBounds = bounds{6*core.MaxPolicy + maxBody, requestTimeout} // JSON escapes a character with up to six bytes
+	fileBounds   = bounds{8 << 20, 3 * time.Minute}                   // enough for thousands of sites on a small router
 )
 
 // Server answers requests about one mesh. A field is required unless its comment says what nil means.
@@ -46,7 +46,7 @@ type Server struct {
 	About  About                  // the server fills in Version
 	Hint   func(err error) string // what to do about an error; nil means no hints
 	Logger *slog.Logger           // nil means nothing is logged
-	Known  func() []netip.Prefix  // overlay.Mesh.KnownPrefixes; may be nil
+	Known  func() []netip.Prefix  // core.Mesh.KnownPrefixes; may be nil
 
 	// Attachments returns the status of the attached routers and peers; nil means that there are none.
 	Attachments func() []attach.Status
@@ -57,17 +57,17 @@ type Server struct {
 	// Origin says what makes this gateway announce a prefix; nil or an empty
 	// answer means that it is not known.
 	Origin func(netip.Prefix) string
-	// Issuer is overlay.Mesh.Issuer.
-	Issuer func() (*overlay.Issuer, error)
-	// Trust is overlay.Mesh.Trust, which manages the CAs, the issuers and the ACL.
-	Trust *overlay.Trust
+	// Issuer is core.Mesh.Issuer.
+	Issuer func() (*core.Issuer, error)
+	// Trust is core.Mesh.Trust, which manages the CAs, the issuers and the ACL.
+	Trust *core.Trust
 	// WANEmu is the WAN emulation of the mesh.
-	WANEmu *overlay.TestBed
-	// Names is overlay.DNS.List.
-	Names func(context.Context) []overlay.SiteNames
-	// Map is overlay.Config.Map, which is shown with the names.
-	Map overlay.PrefixMap
-	// Drain is overlay.Mesh.SetDrained.
+	WANEmu *core.TestBed
+	// Names is core.DNS.List.
+	Names func(context.Context) []core.SiteNames
+	// Map is core.Config.Map, which is shown with the names.
+	Map core.PrefixMap
+	// Drain is core.Mesh.SetDrained.
 	Drain func(ctx context.Context, drained bool) error
 	// Reload applies the configuration file.
 	Reload func() (Reloaded, error)
@@ -76,7 +76,7 @@ type Server struct {
 	// Overview asks the gateways of the organisation for their findings.
 	Overview Overview
 	// Warnings returns the findings that the status has in addition to those of the mesh; nil means none.
-	Warnings func() []overlay.Finding
+	Warnings func() []core.Finding
 }
 
 // Serve answers requests on l until ctx ends, closes l, and returns nil then.

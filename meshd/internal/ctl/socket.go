@@ -10,7 +10,7 @@ import (
 	"runtime"
 	"time"
 
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // DefaultDir is the run directory by default.
@@ -50,8 +50,8 @@ func Listen(dir string) (net.Listener, error) {
 	}
 	// Reuse the lock of a state directory: it is released when the process ends, so two daemons
 	// cannot race for the socket.
-	unlock, err := overlay.OpenDir(dir).Lock()
-	if errors.Is(err, overlay.ErrStateInUse) {
+	unlock, err := core.OpenDir(dir).Lock()
+	if errors.Is(err, core.ErrStateInUse) {
 		return nil, fmt.Errorf("%s: %w", dir, ErrInUse)
 	}
 	if err != nil {

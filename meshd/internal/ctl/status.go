@@ -5,7 +5,7 @@ import (
 	"net/netip"
 	"slices"
 
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // trustStatus returns the status of the mesh with the root CA, which is all that the checks in checks.go need.
@@ -46,7 +46,7 @@ func (s *Server) routes(context.Context, None) (Routes, error) {
 	status := s.Mesh.Status()
 	routes := s.annotateRoutes(status.Routes)
 	if routes == nil {
-		routes = []overlay.RouteStatus{} // [] in JSON, and not null
+		routes = []core.RouteStatus{} // [] in JSON, and not null
 	}
 	out := Routes{Version: Version, Routes: routes, Conflicts: status.Conflicts, Refused: status.Refused, Unreachable: status.Unreachable, Pools: status.Pools}
 	if s.Known != nil {
@@ -61,7 +61,7 @@ type carrier interface{ Carrier(netip.Prefix) string }
 
 // annotateRoutes returns routes with the active gateway in Carrier. For a route that this gateway announces, it also
 // appends to Why the setting that causes the announcement, as s.Origin names it.
-func (s *Server) annotateRoutes(routes []overlay.RouteStatus) []overlay.RouteStatus {
+func (s *Server) annotateRoutes(routes []core.RouteStatus) []core.RouteStatus {
 	mesh, knowsCarrier := s.Mesh.(carrier)
 	if s.Origin == nil && !knowsCarrier {
 		return routes

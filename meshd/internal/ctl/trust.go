@@ -6,10 +6,10 @@ import (
 	"net/http"
 	"time"
 
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
-// RecoverRequest is overlay.RecoverRequest with its secrets in plain text, for the socket only. A recovery replaces the
+// RecoverRequest is core.RecoverRequest with its secrets in plain text, for the socket only. A recovery replaces the
 // root CA key, and takes two calls. The first call has no Plan, changes nothing, and returns a plan to review.
 // The second call has that plan in Plan, and the new recovery secret in Next.
 type RecoverRequest struct {
@@ -23,8 +23,8 @@ type RecoverRequest struct {
 
 // Audit is the audit log, oldest first.
 type Audit struct {
-	Version int             `json:"version"`
-	Events  []overlay.Event `json:"events"`
+	Version int          `json:"version"`
+	Events  []core.Event `json:"events"`
 }
 
 func (s *Server) addIssuer(ctx context.Context, gateway Name) (Status, error) {
@@ -38,9 +38,9 @@ func (s *Server) leave(ctx context.Context, _ None) (Status, error) {
 	return s.status(), err
 }
 
-func (s *Server) recoverMesh(ctx context.Context, req RecoverRequest) (overlay.Recovery, error) {
-	return s.Trust.Recover(ctx, overlay.RecoverRequest{
-		Secret: overlay.RecoverySecret(req.Secret), Without: req.Without, Stolen: req.Stolen, Next: overlay.RecoverySecret(req.Next), Plan: req.Plan,
+func (s *Server) recoverMesh(ctx context.Context, req RecoverRequest) (core.Recovery, error) {
+	return s.Trust.Recover(ctx, core.RecoverRequest{
+		Secret: core.RecoverySecret(req.Secret), Without: req.Without, Stolen: req.Stolen, Next: core.RecoverySecret(req.Next), Plan: req.Plan,
 		KeepIssuers: req.KeepIssuers,
 	})
 }
@@ -82,16 +82,16 @@ func (s *Server) exportAuthority(_ context.Context, _ None) (Text, error) {
 
 // importAuthority stores the root CA key in the state of this gateway.
 func (s *Server) importAuthority(_ context.Context, in Text) (None, error) {
-	return None{}, s.Trust.KeepAuthority(overlay.AuthorityKeyOf(in.Text), true)
+	return None{}, s.Trust.KeepAuthority(core.AuthorityKeyOf(in.Text), true)
 }
 
 // deleteAuthority deletes the root CA key from the state. The request contains the key, as proof that a copy exists.
 func (s *Server) deleteAuthority(_ context.Context, in Text) (None, error) {
-	return None{}, s.Trust.KeepAuthority(overlay.AuthorityKeyOf(in.Text), false)
+	return None{}, s.Trust.KeepAuthority(core.AuthorityKeyOf(in.Text), false)
 }
 
 // signingRequest creates a request that is to be signed with the root CA key. Package overlay calls it a paper.
-func (s *Server) signingRequest(_ context.Context, in overlay.PaperRequest) (Text, error) {
+func (s *Server) signingRequest(_ context.Context, in core.PaperRequest) (Text, error) {
 	p, err := s.Trust.Request(in)
 	if err != nil {
 		return Text{}, err
@@ -101,7 +101,7 @@ func (s *Server) signingRequest(_ context.Context, in overlay.PaperRequest) (Tex
 
 // install puts a request of signingRequest into effect after it has been signed.
 func (s *Server) install(ctx context.Context, in Text) (None, error) {
-	p, err := overlay.ParsePaper(in.Text)
+	p, err := core.ParsePaper(in.Text)
 	if err != nil {
 		return None{}, badRequest(err)
 	}
@@ -112,7 +112,7 @@ func (s *Server) removeOrganisation(ctx context.Context, in Text) (None, error) 
 	return None{}, s.Trust.RemoveOrganisation(ctx, in.Text)
 }
 
-// rotate replaces this gateway's own keys. The mesh then ends with overlay.ErrRotated, and its owner opens it again.
+// rotate replaces this gateway's own keys. The mesh then ends with core.ErrRotated, and its owner opens it again.
 func (s *Server) rotate(ctx context.Context, _ None) (None, error) {
 	return None{}, s.Trust.Rotate(ctx)
 }

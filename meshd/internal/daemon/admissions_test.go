@@ -7,7 +7,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/meshd/internal/attach"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 	"github.com/planetmesh/planetmesh/overlay/wireguard"
 )
 
@@ -16,7 +16,7 @@ func TestPhoneIsRefusedAfterARestoreAndAfterItsEndDate(t *testing.T) {
 	trust := g.mesh.Trust()
 	now := time.Now()
 	phone := conf.WireGuard{Name: "anna", PublicKey: wireguard.NewPrivateKey().Public(), Until: now.Add(time.Hour)}
-	start := func(store overlay.Store, event string, peers ...conf.WireGuard) *attach.Admissions {
+	start := func(store core.Store, event string, peers ...conf.WireGuard) *attach.Admissions {
 		t.Helper()
 		a, err := attach.LoadAdmissions(store, trust, func() time.Time { return now })
 		if err != nil {
@@ -25,7 +25,7 @@ func TestPhoneIsRefusedAfterARestoreAndAfterItsEndDate(t *testing.T) {
 		a.Update(&conf.Config{WireGuard: peers})
 		last := ""
 		for _, e := range trust.Events(time.Time{}) {
-			if e.Kind == overlay.EventAttached {
+			if e.Kind == core.EventAttached {
 				last = e.Text
 			}
 		}
@@ -34,11 +34,11 @@ func TestPhoneIsRefusedAfterARestoreAndAfterItsEndDate(t *testing.T) {
 		}
 		return a
 	}
-	store := new(overlay.MemStore)
+	store := new(core.MemStore)
 	start(store, "added", phone)
 	backup := store.Clone()
 	start(store, "removed")
-	for _, restored := range []overlay.Store{backup, new(overlay.MemStore)} { // a backup of 0.4.0 has no admissions
+	for _, restored := range []core.Store{backup, new(core.MemStore)} { // a backup of 0.4.0 has no admissions
 		if a := start(restored, "refused, because its key", phone); a.Refusal(phone) == nil || len(a.Warnings()) != 1 {
 			t.Errorf("after a restore: %v, %q", a.Refusal(phone), a.Warnings())
 		}

@@ -41,12 +41,12 @@ import (
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
 	"github.com/planetmesh/planetmesh/meshd/internal/doctor"
 	"github.com/planetmesh/planetmesh/meshd/internal/systemd"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // ErrRestart is the cause with which to cancel the context of Run to stop the gateway for a restart. The host then rejects
 // packets for other sites until the gateway runs again, so that they do not leave unencrypted by the default route.
-// See overlay.Mesh.CloseToRestart. With Config.Service, the next process takes over the interface instead.
+// See core.Mesh.CloseToRestart. With Config.Service, the next process takes over the interface instead.
 var ErrRestart = errors.New("restart")
 
 // Config holds the dependencies of a Daemon. All fields but Service are required.
@@ -56,7 +56,7 @@ type Config struct {
 	// Load reads the configuration again, for a reload.
 	Load func() (*conf.Config, error)
 	// Store holds the keys, the certificate and the route sets.
-	Store overlay.Store
+	Store core.Store
 	// RunDir is the directory of the control socket.
 	RunDir string
 	// Software is the name and version that peers and clients see.
@@ -104,7 +104,7 @@ func (d *Daemon) Run(ctx context.Context, reload <-chan os.Signal) error {
 	for {
 		var err error
 		c, err = d.runGateway(ctx, c, reload)
-		if !errors.Is(err, overlay.ErrRotated) {
+		if !errors.Is(err, core.ErrRotated) {
 			return err
 		}
 		d.log.Info("gateway restarts with its new keys")
@@ -164,9 +164,9 @@ func (d *Daemon) newControlServer(ctx context.Context, g *gateway) *ctl.Server {
 	server.Origin = g.origin
 	server.Reload = func() (ctl.Reloaded, error) { return d.reload(ctx, g) }
 	server.Diagnoser = diagnoser{g.mesh, d, g}
-	server.Warnings = func() []overlay.Finding { return d.warnings(g) }
+	server.Warnings = func() []core.Finding { return d.warnings(g) }
 	// Peers get the findings of the status, and also the warnings that meshd doctor derives from a status.
-	g.mesh.ShareFindings(func() []overlay.Finding {
+	g.mesh.ShareFindings(func() []core.Finding {
 		s := server.Status()
 		derived := doctor.OfStatus(s)
 		g.acknowledge(derived)
@@ -205,7 +205,7 @@ func (d *Daemon) serve(ctx context.Context, g *gateway, socket net.Listener, rel
 			switch {
 			case !open:
 				events = nil // the mesh is ending
-			case e.Kind == overlay.EventGranted:
+			case e.Kind == core.EventGranted:
 				g.followGrant(ctx)
 			}
 		case err := <-ended:
@@ -221,16 +221,16 @@ func (d *Daemon) serve(ctx context.Context, g *gateway, socket net.Listener, rel
 
 // warnings returns the findings that the status has in addition to those of the mesh: a failed reload, the warnings of
 // the gateway, and problems with the systemd units.
-func (d *Daemon) warnings(g *gateway) []overlay.Finding {
+func (d *Daemon) warnings(g *gateway) []core.Finding {
 	found := g.warnings()
 	if d.cfg.Service != nil && systemd.RunsDisabled(os.DirFS("/"), meshunit.Name) {
-		found = append(found, overlay.Finding{
+		found = append(found, core.Finding{
 			Check: "unit-disabled", Note: true, Cause: "the unit is not enabled, so meshd does not start at the next boot", Command: "systemctl enable meshd",
 		})
 	}
-	needsKillSwitch := d.cfg.Initial.ExitNode != "" && d.cfg.Initial.Device == overlay.DeviceTUN
+	needsKillSwitch := d.cfg.Initial.ExitNode != "" && d.cfg.Initial.Device == core.DeviceTUN
 	if root := os.DirFS("/"); needsKillSwitch && systemd.RunsAs(root, meshunit.Name) && !systemd.Installed(root, meshunit.KillSwitchName) {
-		found = append(found, overlay.Finding{
+		found = append(found, core.Finding{
 			Check: "unit-disabled", Cause: meshunit.KillSwitchName + " is missing, so the LAN bypasses the exit node between a boot and the start of meshd",
 			Command: "meshd unit --killswitch > /etc/systemd/system/" + meshunit.KillSwitchName + " && systemctl add-wants " + meshunit.Name + " " + meshunit.KillSwitchName,
 		})
@@ -243,9 +243,9 @@ func (d *Daemon) warnings(g *gateway) []overlay.Finding {
 }
 
 // acknowledge turns warnings into notes if the operator has listed them under "acknowledged:". It changes found in place.
-func (g *gateway) acknowledge(found []overlay.Finding) {
+func (g *gateway) acknowledge(found []core.Finding) {
 	for i, f := range found {
-		found[i] = overlay.Finding(finding.Finding(f).Acknowledged(g.current.Load().conf.Acknowledged))
+		found[i] = core.Finding(finding.Finding(f).Acknowledged(g.current.Load().conf.Acknowledged))
 	}
 }
 

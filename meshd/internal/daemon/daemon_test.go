@@ -14,12 +14,12 @@ import (
 
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // newConfig configures a daemon without a device. Its configuration file is what *text
 // holds at the time of each load.
-func newConfig(t *testing.T, store overlay.Store, text *string) Config {
+func newConfig(t *testing.T, store core.Store, text *string) Config {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "daemon") // t.TempDir can be too long for a socket
 	if err != nil {
@@ -76,9 +76,9 @@ func TestRunServesTheSocketAndReloadsUntilCancelled(t *testing.T) {
 }
 
 func TestFailedStartReleasesTheRunDirectory(t *testing.T) {
-	cfg := newConfig(t, new(overlay.MemStore), new(string))
+	cfg := newConfig(t, new(core.MemStore), new(string))
 	for range 2 {
-		if err := New(cfg).Run(t.Context(), nil); !errors.Is(err, overlay.ErrNoState) {
+		if err := New(cfg).Run(t.Context(), nil); !errors.Is(err, core.ErrNoState) {
 			t.Errorf("Run: %v, want ErrNoState", err)
 		}
 	}

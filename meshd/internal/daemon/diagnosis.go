@@ -11,19 +11,19 @@ import (
 	"strings"
 
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
 
 // diagnoser answers meshd doctor. It runs the checks of the mesh, and adds the checks that need the daemon's configuration.
 type diagnoser struct {
-	*overlay.Mesh
+	*core.Mesh
 	daemon  *Daemon
 	gateway *gateway
 }
 
 // Diagnose implements ctl.Diagnoser.
-func (d diagnoser) Diagnose(ctx context.Context) overlay.Diagnosis {
+func (d diagnoser) Diagnose(ctx context.Context) core.Diagnosis {
 	result := d.Mesh.Diagnose(ctx)
 	// Does a firewall of this host close a port that the configuration needs?
 	result.Findings = append(result.Findings, d.DiagnoseListeners(listeners(d.gateway.current.Load().conf, d.Self().Overlay))...)
@@ -35,34 +35,34 @@ func (d diagnoser) Diagnose(ctx context.Context) overlay.Diagnosis {
 
 // listeners returns the ports of a configuration that other hosts must be able to reach, besides the mesh's own port.
 // The clients of a Public listener are in the underlay, and not in a LAN.
-func listeners(c *conf.Config, overlayAddr netip.Addr) (all []overlay.Listener) {
-	add := func(l overlay.Listener) {
+func listeners(c *conf.Config, overlayAddr netip.Addr) (all []core.Listener) {
+	add := func(l core.Listener) {
 		if l.Addr.Port() != 0 && !slices.Contains(all, l) {
 			all = append(all, l)
 		}
 	}
 	anyAddr := func(port uint16) netip.AddrPort { return netip.AddrPortFrom(netip.Addr{}, port) }
-	add(overlay.Listener{Name: "relayTLS", Addr: anyAddr(c.Relaying.TLS), TCP: true, Public: true})
+	add(core.Listener{Name: "relayTLS", Addr: anyAddr(c.Relaying.TLS), TCP: true, Public: true})
 	for _, o := range c.OpenVPN {
 		// If this end sends first, a stateful firewall passes the replies, and the port need not be open.
 		sendsFirst := o.Transport == openvpn.TCPConnect || o.Remote != ""
 		if !sendsFirst {
-			add(overlay.Listener{Name: "router " + o.Name, Addr: o.Listen, TCP: o.Transport == openvpn.TCPListen, Public: true})
+			add(core.Listener{Name: "router " + o.Name, Addr: o.Listen, TCP: o.Transport == openvpn.TCPListen, Public: true})
 		}
 	}
 	for _, w := range c.WireGuard {
 		if w.Endpoint == "" { // the peer sends first
-			add(overlay.Listener{Name: "WireGuard peers", Addr: anyAddr(w.Port), Public: true})
+			add(core.Listener{Name: "WireGuard peers", Addr: anyAddr(w.Port), Public: true})
 		}
 	}
 	if c.DNS.Auto {
-		add(overlay.Listener{Name: "DNS", Addr: anyAddr(conf.DNSPort)})
+		add(core.Listener{Name: "DNS", Addr: anyAddr(conf.DNSPort)})
 	}
 	for _, at := range c.DNS.Listen {
-		add(overlay.Listener{Name: "DNS", Addr: at})
+		add(core.Listener{Name: "DNS", Addr: at})
 	}
 	if c.Metrics.OnOverlay() {
-		add(overlay.Listener{Name: "metrics", Addr: netip.AddrPortFrom(overlayAddr, c.Metrics.Port), TCP: true})
+		add(core.Listener{Name: "metrics", Addr: netip.AddrPortFrom(overlayAddr, c.Metrics.Port), TCP: true})
 	}
 	return all
 }
@@ -79,13 +79,13 @@ func newLoadedFile(c *conf.Config) *loadedFile {
 }
 
 // pendingChanges returns a warning if the configuration file has settings that wait for a restart or a reload.
-func (d *Daemon) pendingChanges() []overlay.Finding {
+func (d *Daemon) pendingChanges() []core.Finding {
 	next, err := d.cfg.Load()
 	if err != nil {
 		return nil // meshd doctor reports a faulty file itself
 	}
 	if _, keys := d.cfg.Initial.Reload(next); len(keys) > 0 {
-		return []overlay.Finding{{
+		return []core.Finding{{
 			Check: "restart-pending", Cause: "the running meshd does not have these settings of " + next.File + ": " + strings.Join(keys, ", "), Fix: "restart meshd",
 		}}
 	}
@@ -98,18 +98,18 @@ func (d *Daemon) pendingChanges() []overlay.Finding {
 	if unchanged {
 		return changedServerFiles(last.conf, next)
 	}
-	return []overlay.Finding{{Check: "reload-pending", Cause: next.File + " has changed since meshd has read it", Fix: "reload the configuration"}}
+	return []core.Finding{{Check: "reload-pending", Cause: next.File + " has changed since meshd has read it", Fix: "reload the configuration"}}
 }
 
 // changedServerFiles warns of the servers in place whose options or keys have changed. OpenVPN too reads them only at its start.
-func changedServerFiles(last, next *conf.Config) (found []overlay.Finding) {
+func changedServerFiles(last, next *conf.Config) (found []core.Finding) {
 	for _, after := range next.OpenVPN {
 		i := slices.IndexFunc(last.OpenVPN, func(o conf.OpenVPN) bool { return o.Name == after.Name && o.InPlace() })
 		if i < 0 || !after.InPlace() {
 			continue
 		}
 		if before := last.OpenVPN[i]; !before.Keys.Equal(after.Keys) || !reflect.DeepEqual(before.Server.File, after.Server.File) {
-			found = append(found, overlay.Finding{
+			found = append(found, core.Finding{
 				Check: "reload-pending", Cause: after.Server.Source.File + " or one of its keys has changed since meshd has read it",
 				Fix: cmp.Or(after.Server.Fault, "reload the configuration"),
 			})

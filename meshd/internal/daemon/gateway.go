@@ -18,17 +18,17 @@ import (
 	"github.com/planetmesh/planetmesh/meshd/internal/proxy"
 	"github.com/planetmesh/planetmesh/meshd/internal/routeset"
 	"github.com/planetmesh/planetmesh/meshd/internal/systemd"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // gateway is an open mesh with its attachments and route sets. It is safe for concurrent use.
 type gateway struct {
-	mesh        *overlay.Mesh
+	mesh        *core.Mesh
 	attachments *attach.Set        // runs the OpenVPN routers and WireGuard peers, and sets the announced routes
 	admissions  *attach.Admissions // decides which WireGuard peers have access
 	proxies     *proxy.Set
 	dns         *dnsd.Server
-	store       overlay.Store
+	store       core.Store
 	peerKeys    attach.PeerKeys // the keys that meshd generates for WireGuard peers
 	log         *slog.Logger
 	set         setters // the calls through which a reload changes the parts above
@@ -41,18 +41,18 @@ type gateway struct {
 
 // openGateway opens the mesh, and applies the attachments of c and the stored route sets.
 // config is c.Config with a Store and a Logger.
-func openGateway(ctx context.Context, c *conf.Config, config overlay.Config) (*gateway, error) {
+func openGateway(ctx context.Context, c *conf.Config, config core.Config) (*gateway, error) {
 	// The mesh must not announce the prefixes of the attachments before g.apply has started the attachments.
 	// Otherwise packets for those prefixes could leak.
 	config.AttachedPrefixes = attach.Desired{OpenVPN: c.OpenVPN, WireGuard: c.WireGuard}.Withheld()
 	config.Names = dnsd.Initial(c.DNS)
-	mesh, err := overlay.Open(ctx, config)
-	if refused, ok := errors.AsType[*overlay.GrantError](err); ok {
+	mesh, err := core.Open(ctx, config)
+	if refused, ok := errors.AsType[*core.GrantError](err); ok {
 		// The key announce has a prefix that is not granted. The gateway starts without that prefix; see ungranted.go.
 		usable, _ := grantedPart(c, refused.Granted)
 		config.Routes = usable.Announce
 		config.Takeover = nil // the first Open has closed the files
-		mesh, err = overlay.Open(ctx, config)
+		mesh, err = core.Open(ctx, config)
 	}
 	if err != nil {
 		return nil, err
@@ -109,7 +109,7 @@ func (g *gateway) close(ctx context.Context) error {
 //   - ErrRestart has cancelled ctx.
 //   - The gateway uses an exit node, and the operator has not stopped the gateway. After a failure and during a shutdown
 //     the host still forwards, so the kill switch must stay.
-func closeMesh(ctx context.Context, mesh *overlay.Mesh) error {
+func closeMesh(ctx context.Context, mesh *core.Mesh) error {
 	stoppedByOperator := func() bool { return ctx.Err() != nil && !systemd.ShuttingDown() }
 	keepsKillSwitch := mesh.Self().ExitNode != "" && !stoppedByOperator()
 	if keepsKillSwitch || errors.Is(context.Cause(ctx), ErrRestart) {
@@ -179,7 +179,7 @@ func (g *gateway) origin(prefix netip.Prefix) string {
 // warnings returns the findings about the parts that the daemon adds to the mesh: ungranted prefixes, the keys of
 // WireGuard peers, prefixes that were granted after the start, DNS and lost route sets. It also reports the announced
 // prefixes that lead nowhere, because the host has no route to them (device tun) or no proxy serves them (device netstack).
-func (g *gateway) warnings() []overlay.Finding {
+func (g *gateway) warnings() []core.Finding {
 	p := g.current.Load()
 	self := g.mesh.Self()
 	if self.Excluded != "" { // no fix would help a gateway that is not a member
@@ -190,16 +190,16 @@ func (g *gateway) warnings() []overlay.Finding {
 	found = append(found, p.laterGrants()...)
 	found = append(found, g.dns.Warnings()...)
 	if err := g.lostSets.Load(); err != nil {
-		found = append(found, overlay.Finding{
+		found = append(found, core.Finding{
 			Check: "state-damaged",
 			Cause: fmt.Sprintf("this gateway has started without its route sets: %v", *err),
 			Fix:   "check the disk, and apply the route sets again",
 		})
 	}
-	if p.conf.Device == overlay.DeviceNetstack {
+	if p.conf.Device == core.DeviceNetstack {
 		return append(found, findings("proxy", proxy.Warnings(p.conf, prefixesOf(self.Routes))...)...)
 	}
-	if p.conf.Device != overlay.DeviceTUN {
+	if p.conf.Device != core.DeviceTUN {
 		return found
 	}
 	needsNoRoute := func(prefix netip.Prefix) bool {
@@ -212,9 +212,9 @@ func (g *gateway) warnings() []overlay.Finding {
 }
 
 // findings turns warnings into findings of one check. The findings have no Fix, because each text contains its own fix.
-func findings(check string, warnings ...string) (out []overlay.Finding) {
+func findings(check string, warnings ...string) (out []core.Finding) {
 	for _, w := range warnings {
-		out = append(out, overlay.Finding{Check: check, Cause: w})
+		out = append(out, core.Finding{Check: check, Cause: w})
 	}
 	return out
 }

@@ -6,12 +6,12 @@ import (
 	"slices"
 
 	"github.com/planetmesh/planetmesh/internal/text/textfmt"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // laterGrants returns a note on the prefixes that an issuer has added to this gateway's initial grants, if no setting of
 // this gateway mentions them. By default the gateway announces such a prefix, and with strict it does not.
-func (p *plan) laterGrants() []overlay.Finding {
+func (p *plan) laterGrants() []core.Finding {
 	if p.conf.Routes != nil {
 		return nil // the key announce decides
 	}
@@ -29,7 +29,7 @@ func (p *plan) laterGrants() []overlay.Finding {
 		return slices.ContainsFunc(p.initial, covers)
 	}
 	later := slices.DeleteFunc(prefixesOf(byDefault.BaseRoutes(p.granted)), isExpected)
-	f := overlay.Finding{Check: "later-grant", Note: true}
+	f := core.Finding{Check: "later-grant", Note: true}
 	listed := textfmt.List(later, len(later))
 	switch {
 	case len(later) == 0:
@@ -41,5 +41,5 @@ func (p *plan) laterGrants() []overlay.Finding {
 		f.Cause = fmt.Sprintf("an issuer has granted %s, so this gateway announces it and forwards to it", listed)
 		f.Fix = "to decide that here, list the prefixes to export in announce, or set strict: true"
 	}
-	return []overlay.Finding{f}
+	return []core.Finding{f}
 }

@@ -5,7 +5,7 @@ import (
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
 	"github.com/planetmesh/planetmesh/meshd/internal/monitor"
 	"github.com/planetmesh/planetmesh/meshd/internal/routeset"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 	"github.com/planetmesh/planetmesh/overlay/wireguard"
 )
 
@@ -26,11 +26,11 @@ type monitored struct {
 func (m monitored) Status() ctl.Status { return m.control.Status() }
 
 // Limits adds the limits of meshd to those of the mesh.
-func (m monitored) Limits() []overlay.Limit {
+func (m monitored) Limits() []core.Limit {
 	p := m.gateway.current.Load()
 	return append(m.gateway.mesh.Limits(),
-		overlay.Limit{Name: "openvpn_tunnels", Used: len(p.conf.OpenVPN), Max: conf.MaxAttachments},
-		overlay.Limit{Name: "wireguard_peers", Used: len(p.conf.WireGuard), Max: wireguard.MaxPeers},
-		overlay.Limit{Name: "route_sets", Used: len(p.sets), Max: routeset.MaxSets},
+		core.Limit{Name: "openvpn_tunnels", Used: len(p.conf.OpenVPN), Max: conf.MaxAttachments},
+		core.Limit{Name: "wireguard_peers", Used: len(p.conf.WireGuard), Max: wireguard.MaxPeers},
+		core.Limit{Name: "route_sets", Used: len(p.sets), Max: routeset.MaxSets},
 	)
 }

@@ -9,11 +9,11 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // serverFindings reports the settings of OpenVPN servers that do not have their intended effect. known are the prefixes of the mesh.
-func (p *plan) serverFindings(self overlay.SelfStatus, known []netip.Prefix) (found []overlay.Finding) {
+func (p *plan) serverFindings(self core.SelfStatus, known []netip.Prefix) (found []core.Finding) {
 	reachable := slices.Concat(known, p.usable.Prefixes())
 	for _, o := range p.usable.OpenVPN {
 		if o.Server == nil || o.InPlace() { // the host forwards and answers for a server in place
@@ -32,11 +32,11 @@ func (p *plan) serverFindings(self overlay.SelfStatus, known []netip.Prefix) (fo
 
 // unreachablePushes reports the routes that a server pushes although this gateway cannot forward to their networks.
 // Here and in the functions below, a cause has no subject, because serverFindings puts the server's name before it.
-func unreachablePushes(s *conf.Server, self overlay.SelfStatus, reachable []netip.Prefix) (found []overlay.Finding) {
+func unreachablePushes(s *conf.Server, self core.SelfStatus, reachable []netip.Prefix) (found []core.Finding) {
 	hasExit := self.OffersExit || self.ExitNode != ""
 	routes, internet := s.PushedRoutes()
 	if internet && !hasExit {
-		found = append(found, overlay.Finding{
+		found = append(found, core.Finding{
 			Check: "openvpn-push", Cause: "pushes a default route, but this gateway has no exit, so those clients do not reach the internet",
 			Fix: `add "offerExit: true", and run on an issuer: ` + finding.Command("meshd", "grants", "add", self.Gateway, "--exit"),
 		})
@@ -46,7 +46,7 @@ func unreachablePushes(s *conf.Server, self overlay.SelfStatus, reachable []neti
 		if conf.Covers(reachable, route) || viaExit {
 			continue
 		}
-		f := overlay.Finding{
+		f := core.Finding{
 			Check: "openvpn-push", Cause: fmt.Sprintf("pushes a route for %v, which no site announces, so clients do not reach that network", route),
 			Fix: "if the network is behind this gateway, run on an issuer: " + finding.Command("meshd", "grants", "add", self.Gateway, route.String()),
 		}
@@ -65,10 +65,10 @@ func unreachablePushes(s *conf.Server, self overlay.SelfStatus, reachable []neti
 
 // unansweredDNS reports the server's own addresses that it pushes as DNS servers although meshd does not listen there.
 // The findings are only notes, because another DNS server of the host may answer.
-func unansweredDNS(s *conf.Server, dns conf.DNS) (found []overlay.Finding) {
+func unansweredDNS(s *conf.Server, dns conf.DNS) (found []core.Finding) {
 	for _, addr := range s.PushedAsDNS() {
 		if !dns.Auto && !slices.Contains(dns.Listen, netip.AddrPortFrom(addr, conf.DNSPort)) {
-			found = append(found, overlay.Finding{
+			found = append(found, core.Finding{
 				Check: "openvpn-push", Note: true, Cause: fmt.Sprintf("pushes the DNS server %v, where meshd does not answer", addr),
 				Fix: `unless another DNS server listens there, add "dns: {listen: auto}"`,
 			})
@@ -79,18 +79,18 @@ func unansweredDNS(s *conf.Server, dns conf.DNS) (found []overlay.Finding) {
 
 // editedClientDir warns if OpenVPN's client-config-dir has changed since the import copied its settings into meshd.yaml.
 // meshd does not apply that directory. A directory that is gone, or an entry that was not imported, gets no warning.
-func editedClientDir(imported conf.ClientDir) []overlay.Finding {
+func editedClientDir(imported conf.ClientDir) []core.Finding {
 	current, err := conf.ReadClientDir(imported.Path)
 	switch {
 	case current == imported || errors.Is(err, fs.ErrNotExist):
 		return nil
 	case err != nil:
-		return []overlay.Finding{{
+		return []core.Finding{{
 			Check: "openvpn-clients", Note: true, Cause: "cannot check its former client-config-dir for edits: " + err.Error(),
 			Fix: `make the directory readable, or remove the key "imported"`,
 		}}
 	}
-	return []overlay.Finding{{
+	return []core.Finding{{
 		Check: "openvpn-clients", Cause: fmt.Sprintf("does not apply %s, which has changed since the import", imported.Path),
 		Fix: fmt.Sprintf(`make the same change in "clients", set the digest of "imported" to %q, and reload`, current.Digest),
 	}}

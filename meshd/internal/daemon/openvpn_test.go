@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 func TestServerSettingsWithoutEffectAreReported(t *testing.T) {
@@ -36,7 +36,7 @@ func TestServerSettingsWithoutEffectAreReported(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		found := newPlan(c, granted, granted, nil, "").serverFindings(overlay.SelfStatus{}, granted[1:])
+		found := newPlan(c, granted, granted, nil, "").serverFindings(core.SelfStatus{}, granted[1:])
 		if (found == nil) != (test[1] == "") || !strings.Contains(fmt.Sprint(found), test[1]) {
 			t.Errorf("%s: got %v, want %q", test[0], found, test[1])
 		}

@@ -9,7 +9,7 @@ import (
 	"github.com/planetmesh/planetmesh/meshd/internal/attach"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // meshd generates the keys of a WireGuard peer whose entry has no publicKey, and stores them under the peer's name.
@@ -28,7 +28,7 @@ type keyState struct {
 // syncKeys retires the generated keys of the WireGuard peers that c does not have. The caller holds the lock of g,
 // or has not published g yet.
 func (g *gateway) syncKeys(c *conf.Config) error {
-	if c.Device != overlay.DeviceTUN { // such a configuration cannot name peers, so it has removed none
+	if c.Device != core.DeviceTUN { // such a configuration cannot name peers, so it has removed none
 		return nil
 	}
 	now := time.Now()

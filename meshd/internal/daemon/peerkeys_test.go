@@ -10,16 +10,16 @@ import (
 
 	"github.com/planetmesh/planetmesh/meshd/internal/attach"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
-type fullStore struct{ overlay.Store }
+type fullStore struct{ core.Store }
 
 func (fullStore) Save(string, []byte) error { return syscall.ENOSPC }
 
 func TestKeyThatCouldNotBeRetiredIsNotUsedAgain(t *testing.T) {
 	dir := t.TempDir()
-	store := overlay.OpenDir(dir)
+	store := core.OpenDir(dir)
 	g := &gateway{peerKeys: attach.PeerKeys{Store: store, Dir: dir}, log: slog.New(slog.DiscardHandler)}
 	with, without := conf.Default(), conf.Default()
 	with.WireGuard = []conf.WireGuard{{Name: "phone"}}

@@ -10,7 +10,7 @@ import (
 	"github.com/planetmesh/planetmesh/meshd/internal/attach"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 	"github.com/planetmesh/planetmesh/meshd/internal/routeset"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // plan is the desired state of a gateway. It is immutable.
@@ -21,7 +21,7 @@ import (
 type plan struct {
 	conf      *conf.Config
 	granted   []netip.Prefix   // the prefixes that the gateway's certificate grants
-	initial   []netip.Prefix   // the grants that a strict gateway announces by default; see overlay.Mesh.InitialGrants
+	initial   []netip.Prefix   // the grants that a strict gateway announces by default; see core.Mesh.InitialGrants
 	usable    attach.Desired   // conf without the ungranted prefixes
 	ungranted []ungranted      // the prefixes that usable leaves out
 	sets      []routeset.Set   // all stored sets, sorted by name
@@ -47,7 +47,7 @@ func newPlan(c *conf.Config, granted, initial []netip.Prefix, sets []routeset.Se
 	for _, w := range c.WireGuard {
 		limits.Attached = append(limits.Attached, routeset.Attached{Name: w.Name, Prefixes: w.Prefixes})
 	}
-	if c.Device != overlay.DeviceTUN {
+	if c.Device != core.DeviceTUN {
 		limits.NoLAN = fmt.Sprintf("this gateway has no network interface to route from (device: %s)", c.Device)
 	}
 	// Fit prefers the earlier sets, so the set named last moves to the end.
@@ -125,7 +125,7 @@ func findSet(sets []routeset.Set, name string) (int, bool) {
 	return slices.BinarySearchFunc(sets, name, func(s routeset.Set, name string) int { return strings.Compare(s.Name, name) })
 }
 
-func prefixesOf(routes []overlay.Route) []netip.Prefix {
+func prefixesOf(routes []core.Route) []netip.Prefix {
 	out := make([]netip.Prefix, len(routes))
 	for i, r := range routes {
 		out[i] = r.Prefix

@@ -16,7 +16,7 @@ import (
 	"github.com/planetmesh/planetmesh/meshd/internal/attach"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // reload reads the configuration again and applies the settings that can change at run
@@ -73,12 +73,12 @@ func (g *gateway) auditConfiguration(f *loadedFile) {
 	describe := func(text []byte) string { return fmt.Sprintf("%s%x", intro, sha256.Sum256(text)) }
 	last := describe(nil) // without an earlier event, compare with an empty text, so that a gateway without a file records nothing
 	for _, e := range g.mesh.Trust().Events(time.Time{}) {
-		if e.Kind == overlay.EventConfigured && strings.HasPrefix(e.Text, intro) {
+		if e.Kind == core.EventConfigured && strings.HasPrefix(e.Text, intro) {
 			last = e.Text
 		}
 	}
 	if text := describe(f.text); text != last {
-		g.mesh.Trust().Audit(overlay.EventConfigured, g.mesh.Self().Gateway, text)
+		g.mesh.Trust().Audit(core.EventConfigured, g.mesh.Self().Gateway, text)
 	}
 }
 
@@ -174,11 +174,11 @@ func denyRules(rules []string) []string {
 // TestReloadForgetsNoKey can observe every call.
 type setters struct {
 	Attachments  func(context.Context, attach.Desired) error
-	Imports      func([]overlay.Import) error
-	Paths        func([]overlay.PathRule) error
+	Imports      func([]core.Import) error
+	Paths        func([]core.PathRule) error
 	ACL          func([]string) error
 	ImpairAllow  func([]string)
-	Shaping      func(overlay.Shaping) error
+	Shaping      func(core.Shaping) error
 	Acknowledged func([]string)
 	SNAT         func([]netip.Prefix) error
 	DNS          func(conf.DNS)

@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 const (
@@ -118,7 +118,7 @@ func TestReloadDeniesBeforeItImports(t *testing.T) {
 		calls = append(calls, fmt.Sprint("acl ", rules))
 		return nil
 	}
-	g.set.Imports = func([]overlay.Import) error {
+	g.set.Imports = func([]core.Import) error {
 		calls = append(calls, "imports")
 		return nil
 	}

@@ -7,7 +7,7 @@ import (
 	"slices"
 
 	"github.com/planetmesh/planetmesh/meshd/internal/routeset"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // This file implements ctl.RouteSetStore.
@@ -39,7 +39,7 @@ func (g *gateway) Put(ctx context.Context, set routeset.Set) (changed bool, err 
 	// A set can have LAN routes, whose next hops are hosts in this site's LANs. The mesh checks only the routes that are
 	// not installed yet.
 	installed := routeset.LAN(old.accepted)
-	added := slices.DeleteFunc(slices.Clone(set.LAN), func(r overlay.LANRoute) bool { return slices.Contains(installed, r) })
+	added := slices.DeleteFunc(slices.Clone(set.LAN), func(r core.LANRoute) bool { return slices.Contains(installed, r) })
 	if err := g.mesh.CheckLANRoutes(added); err != nil {
 		return false, &routeset.Error{Name: set.Name, Err: err}
 	}
@@ -90,6 +90,6 @@ func (g *gateway) commitLocked(ctx context.Context, old, next *plan, event strin
 	}
 	g.lostSets.Store(nil)
 	g.current.Store(next)
-	g.mesh.Trust().Audit(overlay.EventConfigured, g.mesh.Self().Gateway, event)
+	g.mesh.Trust().Audit(core.EventConfigured, g.mesh.Self().Gateway, event)
 	return nil
 }

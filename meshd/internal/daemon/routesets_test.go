@@ -13,12 +13,12 @@ import (
 
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 	"github.com/planetmesh/planetmesh/meshd/internal/routeset"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // fullableStore fails to save route sets while full is set.
 type fullableStore struct {
-	*overlay.MemStore
+	*core.MemStore
 	full atomic.Bool
 }
 
@@ -32,8 +32,8 @@ func (s *fullableStore) Save(name string, b []byte) error {
 // newStore is the state of a gateway that is granted 192.168.10.0/24 and 10.128.0.0/16.
 func newStore(t *testing.T) *fullableStore {
 	t.Helper()
-	store := &fullableStore{MemStore: new(overlay.MemStore)}
-	_, err := overlay.Init(store, overlay.InitRequest{Mesh: "planet", Site: "10", Prefixes: []netip.Prefix{
+	store := &fullableStore{MemStore: new(core.MemStore)}
+	_, err := core.Init(store, core.InitRequest{Mesh: "planet", Site: "10", Prefixes: []netip.Prefix{
 		netip.MustParsePrefix("192.168.10.0/24"), netip.MustParsePrefix("10.128.0.0/16"),
 	}})
 	if err != nil {
@@ -47,10 +47,10 @@ func newGateway(t *testing.T) (*gateway, *fullableStore) {
 	t.Helper()
 	store := newStore(t)
 	c := conf.Default()
-	c.State, c.Device = t.TempDir(), overlay.DeviceNone
-	c.Routes = []overlay.Route{{Prefix: netip.MustParsePrefix("192.168.10.0/24")}}
+	c.State, c.Device = t.TempDir(), core.DeviceNone
+	c.Routes = []core.Route{{Prefix: netip.MustParsePrefix("192.168.10.0/24")}}
 	loopback := func() []netip.Addr { return []netip.Addr{netip.MustParseAddr("127.0.0.1")} }
-	g, err := openGateway(t.Context(), c, overlay.Config{Store: store, Device: c.Device, LocalAddrs: loopback, Logger: slog.New(slog.DiscardHandler)})
+	g, err := openGateway(t.Context(), c, core.Config{Store: store, Device: c.Device, LocalAddrs: loopback, Logger: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -107,7 +107,7 @@ func TestSetThatCannotBeStoredIsNotInEffect(t *testing.T) {
 func TestSetThatAnotherDependsOnCannotBeDeleted(t *testing.T) {
 	g, _ := newGateway(t)
 	c := *g.current.Load().conf
-	c.Device = overlay.DeviceTUN // so that routes are planned; the mesh itself refuses them
+	c.Device = core.DeviceTUN // so that routes are planned; the mesh itself refuses them
 	sets := []routeset.Set{
 		parseSet(t, "block", `{"announce": ["10.128.0.0/18"]}`),
 		parseSet(t, "nodes", `{"lan": [{"prefix": "10.128.1.0/24", "via": "192.168.10.101"}]}`),
@@ -128,7 +128,7 @@ func TestSetThatAnotherDependsOnCannotBeDeleted(t *testing.T) {
 		t.Errorf("put what another set has: %v, want the new set named", err)
 	}
 	// Without a device nothing is routed, and nothing of the set stays.
-	if _, err := g.Put(t.Context(), parseSet(t, "c", `{"announce": ["10.128.64.0/18"], "lan": [{"prefix": "10.128.64.0/24", "via": "192.168.10.101"}]}`)); !errors.Is(err, overlay.ErrUnsupported) {
+	if _, err := g.Put(t.Context(), parseSet(t, "c", `{"announce": ["10.128.64.0/18"], "lan": [{"prefix": "10.128.64.0/24", "via": "192.168.10.101"}]}`)); !errors.Is(err, core.ErrUnsupported) {
 		t.Errorf("put: %v, want ErrUnsupported", err)
 	}
 	if got := g.announced(); got != "[192.168.10.0/24]" || len(g.List()) != 2 {

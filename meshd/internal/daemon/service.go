@@ -5,7 +5,7 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // closeGateway closes g. At a restart under systemd, it leaves the descriptors of the interface and the sockets with
@@ -26,7 +26,7 @@ func (d *Daemon) resetWatchdog(g *gateway) {
 	peers := g.mesh.Status().Peers
 	up := 0
 	for _, p := range peers {
-		if p.State == overlay.PeerUp {
+		if p.State == core.PeerUp {
 			up++
 		}
 	}

@@ -8,7 +8,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 	"github.com/planetmesh/planetmesh/meshd/internal/attach"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // A gateway must run to receive a wider grant, and a grant can shrink while the gateway runs. So a configured prefix that is
@@ -38,7 +38,7 @@ func grantedPart(c *conf.Config, granted []netip.Prefix) (d attach.Desired, left
 		*prefixes = slices.DeleteFunc(slices.Clone(*prefixes), func(p netip.Prefix) bool { return leaveOut(p, list, name) })
 		return hadNone || len(*prefixes) > 0
 	}
-	d.Announce = slices.DeleteFunc(slices.Clone(c.Routes), func(r overlay.Route) bool { return leaveOut(r.Prefix, "", "") })
+	d.Announce = slices.DeleteFunc(slices.Clone(c.Routes), func(r core.Route) bool { return leaveOut(r.Prefix, "", "") })
 	for _, o := range c.OpenVPN {
 		usable := keepGranted(&o.Prefixes, "openvpn", o.Name)
 		if usable || o.InPlace() {
@@ -66,7 +66,7 @@ func (p *plan) addsUngranted(old *plan) error {
 }
 
 func (u ungranted) err(granted []netip.Prefix) error {
-	err := &overlay.GrantError{Prefix: u.prefix, Granted: granted}
+	err := &core.GrantError{Prefix: u.prefix, Granted: granted}
 	if u.name == "" {
 		return err
 	}
@@ -74,7 +74,7 @@ func (u ungranted) err(granted []netip.Prefix) error {
 }
 
 // warnings returns a warning for each ungranted prefix, with the command that grants the prefix.
-func (p *plan) warnings(self overlay.SelfStatus) (found []overlay.Finding) {
+func (p *plan) warnings(self core.SelfStatus) (found []core.Finding) {
 	issuer := "an issuer" // where to run the command
 	if self.Issuer {
 		issuer = "" // on this host
@@ -82,7 +82,7 @@ func (p *plan) warnings(self overlay.SelfStatus) (found []overlay.Finding) {
 		issuer = self.Issuers[0]
 	}
 	for _, u := range p.ungranted {
-		found = append(found, overlay.Finding{
+		found = append(found, core.Finding{
 			Check: "prefix-not-granted", Cause: fmt.Sprintf("%v; it is left out", u.err(p.granted)),
 			Fix:     "grant it, or remove it from the configuration",
 			Command: finding.Command("meshd", "grants", "add", self.Gateway, u.prefix.String()), Host: issuer,

@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 func TestUngrantedPrefixesAreLeftOutAndOnlyNewOnesRefuseAReload(t *testing.T) {
@@ -27,7 +27,7 @@ wireguard:
 		len(c.WireGuard[0].Prefixes) != 2 {
 		t.Errorf("desired %+v of %+v, want only anna's granted address", d, c.WireGuard)
 	}
-	if got := p.warnings(overlay.SelfStatus{Gateway: "gw"}); len(got) != 3 || !strings.HasSuffix(got[2].String(), "meshd grants add gw 10.8.0.2/32") {
+	if got := p.warnings(core.SelfStatus{Gateway: "gw"}); len(got) != 3 || !strings.HasSuffix(got[2].String(), "meshd grants add gw 10.8.0.2/32") {
 		t.Errorf("warnings %q", got)
 	}
 	fewer := *c
@@ -55,8 +55,8 @@ func TestLaterGrantIsANoteAndStrictDoesNotAnnounceIt(t *testing.T) {
 		announced, notes int
 	}{
 		{conf.Config{}, 2, 1},
-		{conf.Config{Config: overlay.Config{Strict: true}}, 1, 1},
-		{conf.Config{Config: overlay.Config{Strict: true, Routes: []overlay.Route{{Prefix: granted[0]}, {Prefix: granted[1]}}}}, 2, 0},
+		{conf.Config{Config: core.Config{Strict: true}}, 1, 1},
+		{conf.Config{Config: core.Config{Strict: true, Routes: []core.Route{{Prefix: granted[0]}, {Prefix: granted[1]}}}}, 2, 0},
 	} {
 		p := newPlan(&tt.conf, granted, granted[:1], nil, "")
 		if routes, notes := p.desired().BaseRoutes(granted), p.laterGrants(); len(routes) != tt.announced || len(notes) != tt.notes {

@@ -19,17 +19,17 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // interval is the time between two passes of the loop.
 const interval = 2 * time.Second
 
-// Mesh is the part of overlay.DNS that a Server uses.
+// Mesh is the part of core.DNS that a Server uses.
 type Mesh interface {
 	Domain() string
 	GrantedDomains() []string
-	Publish(overlay.Names) error
+	Publish(core.Names) error
 	Serve(context.Context, net.PacketConn, net.Listener) error
 	Redirect([]netip.AddrPort) (stop func() error, err error)
 	HostChanged() <-chan struct{}
@@ -46,11 +46,11 @@ type Server struct {
 	stop     context.CancelFunc
 	stopped  <-chan struct{}
 	running  sync.WaitGroup
-	warnings atomic.Pointer[[]overlay.Finding] // the result of the last pass
+	warnings atomic.Pointer[[]core.Finding] // the result of the last pass
 
 	// Only the goroutine of run uses these fields.
 	hosts       hostsFile
-	published   overlay.Names                // the names that the mesh has accepted last
+	published   core.Names                   // the names that the mesh has accepted last
 	listeners   map[netip.AddrPort]*listener // by the address that clients use
 	redirection redirection
 	occupied    map[netip.AddrPort]bool // the addresses on which another DNS server was seen since the last Set
@@ -63,9 +63,9 @@ type change struct {
 	applied chan struct{}
 }
 
-// Initial returns the names for overlay.Config. A restarted gateway then publishes its names from the beginning, and
+// Initial returns the names for core.Config. A restarted gateway then publishes its names from the beginning, and
 // other sites do not lose them until Start has run.
-func Initial(c conf.DNS) overlay.Names {
+func Initial(c conf.DNS) core.Names {
 	names, _ := new(hostsFile).names(c) // Start finds the same problems, and warns of them
 	return names
 }
@@ -75,7 +75,7 @@ func Start(mesh Mesh, c conf.DNS, link string, log *slog.Logger) *Server {
 	ctx, stop := context.WithCancel(context.Background())
 	s := &Server{mesh: mesh, link: link, log: log, changes: make(chan change), stop: stop, stopped: ctx.Done(), listeners: make(map[netip.AddrPort]*listener)}
 	s.occupied = make(map[netip.AddrPort]bool)
-	s.warnings.Store(new([]overlay.Finding))
+	s.warnings.Store(new([]core.Finding))
 	s.running.Go(func() { s.run(ctx) })
 	s.Set(c)
 	return s
@@ -92,7 +92,7 @@ func (s *Server) Set(c conf.DNS) {
 }
 
 // Warnings returns what is not in effect.
-func (s *Server) Warnings() []overlay.Finding { return slices.Clone(*s.warnings.Load()) }
+func (s *Server) Warnings() []core.Finding { return slices.Clone(*s.warnings.Load()) }
 
 // Close waits until the ports are free. The settings in systemd-resolved end with the interface.
 func (s *Server) Close() {
@@ -141,7 +141,7 @@ func (s *Server) apply(ctx context.Context, c conf.DNS, changed bool) {
 	// Between two calls of Set, only the names from the hosts file can change.
 	if changed || !slices.Equal(names.Hosts, s.published.Hosts) {
 		if err := s.mesh.Publish(names); err != nil {
-			found = append(found, overlay.Finding{Check: "names", Cause: "the names are not published: " + err.Error()})
+			found = append(found, core.Finding{Check: "names", Cause: "the names are not published: " + err.Error()})
 		} else {
 			s.published = names
 		}

@@ -17,15 +17,15 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 type fakeMesh struct {
 	Mesh
-	names atomic.Pointer[overlay.Names]
+	names atomic.Pointer[core.Names]
 }
 
-func (m *fakeMesh) Publish(n overlay.Names) error { m.names.Store(&n); return nil }
+func (m *fakeMesh) Publish(n core.Names) error { m.names.Store(&n); return nil }
 
 func (*fakeMesh) Serve(ctx context.Context, udp net.PacketConn, tcp net.Listener) error {
 	<-ctx.Done()
@@ -47,7 +47,7 @@ func TestHostsFileIsFollowed(t *testing.T) {
 			{"# old Mac\r10.0.0.5 nas\r10.0.0.6 pc\r", "[{nas 10.0.0.5} {pc 10.0.0.6}]", "[]"},
 			{"10.0.0.6 nas\n10.0.0.300 pc\n", "[{nas 10.0.0.6}]", "hosts:2: want an address"},
 			{"10.0.0.7 my_pc pc\n", "[{pc 10.0.0.7}]", `hosts:1: name "my_pc"`},
-			{strings.Repeat("10.0.0.8 x\n", overlay.MaxNames+1), "[{pc 10.0.0.7}]", "has 1025 names"},
+			{strings.Repeat("10.0.0.8 x\n", core.MaxNames+1), "[{pc 10.0.0.7}]", "has 1025 names"},
 			{"", "[]", "[]"},
 		} {
 			if err := os.WriteFile(file, []byte(step.text), 0o600); err != nil {

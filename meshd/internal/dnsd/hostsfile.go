@@ -11,7 +11,7 @@ import (
 	"strings"
 
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 const (
@@ -25,25 +25,25 @@ const (
 type hostsFile struct {
 	path     string
 	read     fs.FileInfo // the state of the file when it was read; nil forces the next update to read the file
-	hosts    []overlay.HostName
+	hosts    []core.HostName
 	problems []string // a message for each bad line
 }
 
 // names returns the names to publish, from c and from the hosts file, and the warnings about that file.
 // While the file is unreadable or too long, its last usable names stay.
-func (f *hostsFile) names(c conf.DNS) (names overlay.Names, found []overlay.Finding) {
-	room := overlay.MaxNames - len(c.Hosts)
+func (f *hostsFile) names(c conf.DNS) (names core.Names, found []core.Finding) {
+	room := core.MaxNames - len(c.Hosts)
 	if f.path != c.HostsFile || len(f.hosts) > room {
 		*f = hostsFile{path: c.HostsFile} // the old content is of another file, or does not fit beside c.Hosts
 	}
 	if err := f.update(room); err != nil {
-		found = append(found, overlay.Finding{Check: "hosts-file", Cause: "the hosts file is not read: " + err.Error(), Fix: "correct the file, or dns.hostsFile"})
+		found = append(found, core.Finding{Check: "hosts-file", Cause: "the hosts file is not read: " + err.Error(), Fix: "correct the file, or dns.hostsFile"})
 	}
 	for _, problem := range f.problems {
-		found = append(found, overlay.Finding{Check: "hosts-file", Cause: problem + "; it is not published", Fix: "correct or remove that line"})
+		found = append(found, core.Finding{Check: "hosts-file", Cause: problem + "; it is not published", Fix: "correct or remove that line"})
 	}
 	// Gateway also publishes this gateway's own LAN addresses under its name. It is set if the configuration has the key dns.
-	names = overlay.Names{Hosts: slices.Concat(c.Hosts, f.hosts), Gateway: c.Auto || c.Explicit, Domains: c.Domains, Upstream: c.Upstream}
+	names = core.Names{Hosts: slices.Concat(c.Hosts, f.hosts), Gateway: c.Auto || c.Explicit, Domains: c.Domains, Upstream: c.Upstream}
 	if len(c.Servers) > 0 {
 		names.Server = c.Servers[0]
 		names.BackupServers = c.Servers[1:]
@@ -76,7 +76,7 @@ func (f *hostsFile) update(room int) error {
 	}
 	hosts, problems := parseHosts(f.path, string(text))
 	if len(hosts) > room {
-		return fmt.Errorf("%s has %d names, and %d of the limit of %d are free; dns.server has no limit", f.path, len(hosts), room, overlay.MaxNames)
+		return fmt.Errorf("%s has %d names, and %d of the limit of %d are free; dns.server has no limit", f.path, len(hosts), room, core.MaxNames)
 	}
 	f.read, f.hosts, f.problems = info, hosts, problems
 	return nil
@@ -87,7 +87,7 @@ var lineEnds = strings.NewReplacer("\r\n", "\n", "\r", "\n")
 
 // parseHosts reads the format of hosts(5). It skips the loopback, link-local and multicast addresses that every such
 // file has.
-func parseHosts(file, text string) (hosts []overlay.HostName, problems []string) {
+func parseHosts(file, text string) (hosts []core.HostName, problems []string) {
 	lineNumber := 0
 	problem := func(err error) {
 		if len(problems) < maxProblems {
@@ -110,7 +110,7 @@ func parseHosts(file, text string) (hosts []overlay.HostName, problems []string)
 			continue
 		}
 		for _, name := range words[1:] {
-			h := overlay.HostName{Name: strings.TrimSuffix(name, "."), Addr: addr.Unmap()}
+			h := core.HostName{Name: strings.TrimSuffix(name, "."), Addr: addr.Unmap()}
 			if err := h.Validate(); err != nil {
 				problem(err)
 			} else {

@@ -12,7 +12,7 @@ import (
 	"syscall"
 
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // meshd must not take port 53 from another DNS server of the host, even if that server starts later or is restarting.
@@ -38,13 +38,13 @@ var (
 //
 // If the host cannot redirect, meshd binds port 53 only if the configuration asks for a listener, with the key listen or
 // resolved.
-func (s *Server) listen(ctx context.Context, c conf.DNS) (found []overlay.Finding) {
+func (s *Server) listen(ctx context.Context, c conf.DNS) (found []core.Finding) {
 	want := c.Listen
 	redirected := false
 	if c.Auto && s.link != "" {
 		addrs, err := net.InterfaceAddrs()
 		if err != nil { // keep the listeners
-			return []overlay.Finding{{Check: "dns-listen", Cause: "the addresses for DNS are not known: " + err.Error()}}
+			return []core.Finding{{Check: "dns-listen", Cause: "the addresses for DNS are not known: " + err.Error()}}
 		}
 		err = s.redirection.set(s.mesh, s.redirection.to) // with unchanged targets, this only tests whether the host can redirect
 		redirected = err == nil
@@ -90,7 +90,7 @@ func (s *Server) yieldToOtherServers(want []netip.AddrPort, redirected bool) (bu
 // for each cause of failure.
 func (s *Server) openListeners(
 	ctx context.Context, c conf.DNS, want []netip.AddrPort, redirected bool, busy []netip.AddrPort,
-) (targets []netip.AddrPort, found []overlay.Finding) {
+) (targets []netip.AddrPort, found []core.Finding) {
 	failed := make(map[string][]string) // addresses, by cause
 	for _, at := range want {
 		err := s.open(ctx, at, redirected, busy)
@@ -104,7 +104,7 @@ func (s *Server) openListeners(
 		}
 	}
 	for _, cause := range slices.Sorted(maps.Keys(failed)) {
-		found = append(found, overlay.Finding{
+		found = append(found, core.Finding{
 			Check: "dns-listen", Cause: fmt.Sprintf("DNS queries to %s are not answered: %s", strings.Join(failed[cause], ", "), cause),
 			Fix: "set dns.listen to a free port of this host, such as 127.0.0.1:1053, and let its DNS server forward to that (docs/dns.md); " +
 				"if that server is gone, run meshd reload",

@@ -10,7 +10,7 @@ import (
 	"strings"
 
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // redirection is the state of Mesh.Redirect, which passes the queries for port 53 to listeners on other ports.
@@ -37,8 +37,8 @@ func (r *redirection) close() {
 	*r = redirection{}
 }
 
-func notRedirected(err error) overlay.Finding {
-	return overlay.Finding{
+func notRedirected(err error) core.Finding {
+	return core.Finding{
 		Check: "dns-listen", Cause: "DNS queries are not answered, because meshd cannot share port 53 with other DNS servers: " + err.Error(),
 		Fix: `set dns.listen: "auto" takes port 53, 127.0.0.1:1053 suits a host with a DNS server, and "off" only publishes names`,
 	}

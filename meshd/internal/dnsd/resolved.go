@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 const (
@@ -32,7 +32,7 @@ type resolved struct {
 
 // splitDNS makes systemd-resolved send the queries for the mesh and the granted domains, and no others, to the listener on
 // the mesh's interface. If c does not ask for that, splitDNS reverts the earlier settings.
-func (s *Server) splitDNS(ctx context.Context, c conf.DNS) []overlay.Finding {
+func (s *Server) splitDNS(ctx context.Context, c conf.DNS) []core.Finding {
 	r := &s.resolved
 	if !c.Resolved {
 		if r.applied != nil {
@@ -49,7 +49,7 @@ func (s *Server) splitDNS(ctx context.Context, c conf.DNS) []overlay.Finding {
 	if r.err == nil {
 		return nil
 	}
-	return []overlay.Finding{{
+	return []core.Finding{{
 		Check: "split-dns", Cause: "systemd-resolved is not configured: " + r.err.Error(), Fix: "start systemd-resolved, or remove dns.resolved",
 	}}
 }

@@ -10,7 +10,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/meshd/internal/attach"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
 
@@ -19,7 +19,7 @@ import (
 // up each end in the status, and reports a peer that has no session.
 func (r *Report) addAttachedEnds(s ctl.Status) {
 	ends := []netip.Addr{r.Flow.To, r.Flow.From}
-	if slices.ContainsFunc(r.Findings, func(f overlay.Finding) bool { return f.Check == "attachment-down" }) {
+	if slices.ContainsFunc(r.Findings, func(f core.Finding) bool { return f.Check == "attachment-down" }) {
 		ends = ends[1:] // the trace has reported the destination's attachment already, so only the source is left
 	}
 	for _, addr := range ends {
@@ -62,8 +62,8 @@ func attachmentOf(attachments []attach.Status, addr netip.Addr) (best attach.Sta
 
 // hasOtherRoute reports whether the packets for addr bypass the attachment that has the prefix attached. They do if the
 // mesh has a more specific route, or routes the same prefix to another gateway.
-func hasOtherRoute(routes []overlay.RouteStatus, addr netip.Addr, attached netip.Prefix) bool {
-	return slices.ContainsFunc(routes, func(r overlay.RouteStatus) bool {
+func hasOtherRoute(routes []core.RouteStatus, addr netip.Addr, attached netip.Prefix) bool {
+	return slices.ContainsFunc(routes, func(r core.RouteStatus) bool {
 		longer := r.Prefix.Bits() > attached.Bits() && r.Prefix.Contains(addr)
 		toOtherGateway := r.Prefix == attached && !r.Local
 		return longer || toOtherGateway
@@ -72,8 +72,8 @@ func hasOtherRoute(routes []overlay.RouteStatus, addr netip.Addr, attached netip
 
 // noSession returns the finding that the peer with addr is not connected to attachment a. The finding is only a note if
 // the flow may work all the same.
-func noSession(s ctl.Status, a attach.Status, addr netip.Addr) overlay.Finding {
-	f := overlay.Finding{
+func noSession(s ctl.Status, a attach.Status, addr netip.Addr) core.Finding {
+	f := core.Finding{
 		Check: "attachment-down",
 		Cause: fmt.Sprintf("%v is within a prefix of %s, which is %s at %s", addr, a.Name, a.State, s.Self.Gateway),
 		Fix:   "connect that peer; meshd status lists the connected peers, and meshd events shows refused and revoked OpenVPN clients",
@@ -82,7 +82,7 @@ func noSession(s ctl.Status, a attach.Status, addr netip.Addr) overlay.Finding {
 	if a.Mode == attach.ModeServer {
 		f.Cause = fmt.Sprintf("no connected client of the OpenVPN server %s on %s has the address %v", a.Name, s.Self.Gateway, addr)
 	}
-	sameSite := func(p overlay.PeerStatus) bool { return p.Site == s.Self.Site && p.Organisation == s.Self.Organisation }
+	sameSite := func(p core.PeerStatus) bool { return p.Site == s.Self.Site && p.Organisation == s.Self.Organisation }
 	if len(peersUp(s, sameSite)) > 0 {
 		f.Cause += "; the peer may be connected to another gateway of this site"
 		f.Note = true
@@ -92,9 +92,9 @@ func noSession(s ctl.Status, a attach.Status, addr netip.Addr) overlay.Finding {
 
 // addNoSession puts the finding for an absent peer first. If that peer is the destination and the finding is a warning, it
 // replaces the finding "no-answer", because it names the cause.
-func (r *Report) addNoSession(absent overlay.Finding, addr netip.Addr) {
+func (r *Report) addNoSession(absent core.Finding, addr netip.Addr) {
 	if addr == r.Flow.To && !absent.Note {
-		r.Findings = slices.DeleteFunc(r.Findings, func(f overlay.Finding) bool { return f.Check == "no-answer" })
+		r.Findings = slices.DeleteFunc(r.Findings, func(f core.Finding) bool { return f.Check == "no-answer" })
 	}
 	r.Findings = slices.Insert(r.Findings, 0, absent)
 }

@@ -8,7 +8,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/meshd/internal/attach"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // hub returns a daemon with attached peers, which has traced a flow.
@@ -18,7 +18,7 @@ func hub(from, to string) *daemon {
 	}
 	d := new(daemon)
 	d.Self.Site = "hq"
-	d.diagnosis.Flow = overlay.Flow{From: netip.MustParseAddr(from), To: netip.MustParseAddr(to)}
+	d.diagnosis.Flow = core.Flow{From: netip.MustParseAddr(from), To: netip.MustParseAddr(to)}
 	d.Attachments = []attach.Status{
 		row("vpn", attach.ModeServer, attach.StateUp, "10.8.0.0/24"),
 		row("vpn/Eva Lind", attach.ModeClient, attach.StateUp, "10.8.0.3/32"),
@@ -53,7 +53,7 @@ func TestFlowOfAnAttachedPeerWithoutASession(t *testing.T) {
 	} {
 		d := hub(tt.from, tt.to)
 		if tt.pair {
-			d.Peers = []overlay.PeerStatus{{Site: "hq", State: overlay.PeerUp}}
+			d.Peers = []core.PeerStatus{{Site: "hq", State: core.PeerUp}}
 		}
 		if r := traced(t, d); len(r.Findings) != tt.findings || r.Warnings() != tt.warnings {
 			t.Errorf("%s: got %+v", tt.name, r.Findings)
@@ -64,7 +64,7 @@ func TestFlowOfAnAttachedPeerWithoutASession(t *testing.T) {
 func TestFixOfADeniedClientNamesItsCertificate(t *testing.T) {
 	for from, want := range map[string]string{"10.8.0.3": "cert:hq/Eva_Lind", "10.8.0.2": "cert:hq/COMMON-NAME"} {
 		d := hub(from, "192.168.1.5")
-		d.diagnosis.Findings = []overlay.Finding{{Check: "acl-denied", Fix: "add a rule"}}
+		d.diagnosis.Findings = []core.Finding{{Check: "acl-denied", Fix: "add a rule"}}
 		found := traced(t, d).Findings
 		if fix := found[len(found)-1].Fix; !strings.Contains(fix, want+" instead of "+from) {
 			t.Errorf("%s: %s", from, fix)
@@ -87,7 +87,7 @@ func TestRouteWithinThePrefixOfAnAbsentRouter(t *testing.T) {
 		{"a longer prefix for other addresses", "10.9.0.128/25", false, 1},
 	} {
 		d := hub("192.168.1.5", "10.9.0.7")
-		d.Routes = []overlay.RouteStatus{{Prefix: netip.MustParsePrefix(tt.prefix), Local: tt.local}}
+		d.Routes = []core.RouteStatus{{Prefix: netip.MustParsePrefix(tt.prefix), Local: tt.local}}
 		if r := traced(t, d); len(r.Findings) != tt.findings {
 			t.Errorf("%s: got %+v", tt.name, r.Findings)
 		}
@@ -96,7 +96,7 @@ func TestRouteWithinThePrefixOfAnAbsentRouter(t *testing.T) {
 
 func TestAbsentRouterThatTheTraceReportsIsOneFinding(t *testing.T) {
 	d := hub("192.168.1.5", "10.9.0.7")
-	d.diagnosis.Findings = []overlay.Finding{{Check: "attachment-down"}}
+	d.diagnosis.Findings = []core.Finding{{Check: "attachment-down"}}
 	if r := traced(t, d); len(r.Findings) != 1 {
 		t.Errorf("got %+v", r.Findings)
 	}
@@ -112,7 +112,7 @@ func TestMissingAnswerNamesTheAttachedPeerOfTheDestination(t *testing.T) {
 	} {
 		d := hub(tt.from, tt.to)
 		d.Attachments[1].Heard = time.Date(2026, 5, 4, 12, 30, 15, 0, time.Local)
-		d.diagnosis.Findings = []overlay.Finding{{Check: "no-answer"}}
+		d.diagnosis.Findings = []core.Finding{{Check: "no-answer"}}
 		cause := traced(t, d).Findings[0].Cause
 		if named := strings.Contains(cause, "vpn/Eva Lind") && strings.Contains(cause, "12:30:15"); named != tt.named {
 			t.Errorf("to %s: got %q", tt.to, cause)
@@ -122,7 +122,7 @@ func TestMissingAnswerNamesTheAttachedPeerOfTheDestination(t *testing.T) {
 
 func TestAbsentDestinationReplacesTheMissingAnswer(t *testing.T) {
 	d := hub("192.168.1.5", "10.8.0.2")
-	d.diagnosis.Findings = []overlay.Finding{{Check: "no-answer"}}
+	d.diagnosis.Findings = []core.Finding{{Check: "no-answer"}}
 	if r := traced(t, d); len(r.Findings) != 1 || r.Findings[0].Check != "attachment-down" {
 		t.Errorf("got %+v", r.Findings)
 	}

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // slowCiphers maps each slow implementation in SelfStatus.Cipher to the CPU feature that the implementation does not use.
@@ -15,14 +15,14 @@ var slowCiphers = map[string]string{
 }
 
 // ofCipher notes a slow implementation of ChaCha20-Poly1305. arch is the GOARCH of meshd.
-func ofCipher(self overlay.SelfStatus, arch string) []overlay.Finding {
+func ofCipher(self core.SelfStatus, arch string) []core.Finding {
 	lacking, slow := slowCiphers[self.Cipher]
 	if !slow {
 		return nil
 	}
 	var remedies []string
 	userspaceHasAssembly := arch == "amd64" || arch == "arm"
-	if self.Datapath == overlay.DatapathWireGuardGo && userspaceHasAssembly {
+	if self.Datapath == core.DatapathWireGuardGo && userspaceHasAssembly {
 		remedies = append(remedies, `set "datapath: userspace"`)
 	}
 	if arch == "amd64" {
@@ -34,7 +34,7 @@ func ofCipher(self overlay.SelfStatus, arch string) []overlay.Finding {
 	if len(remedies) == 0 {
 		remedies = append(remedies, "use a machine with AVX2 or NEON")
 	}
-	return []overlay.Finding{{
+	return []core.Finding{{
 		Check: "slow-cipher",
 		Note:  true,
 		Cause: fmt.Sprintf("ChaCha20-Poly1305 runs without %s here (%s), so traffic needs more CPU time", lacking, self.Cipher),

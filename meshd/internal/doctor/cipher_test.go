@@ -4,27 +4,27 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 func TestSlowCipherGetsTheRemediesThatApply(t *testing.T) {
 	const cpuType = "give a virtual machine the CPU type host or x86-64-v3"
 	for _, c := range []struct {
 		arch, cipher string
-		datapath     overlay.Datapath
+		datapath     core.Datapath
 		want         string
 	}{
-		{"amd64", "avx2", overlay.DatapathUserspace, ""},
-		{"arm", "neon", overlay.DatapathUserspace, ""},
-		{"mips", "", overlay.DatapathKernel, ""},
-		{"amd64", "ssse3", overlay.DatapathUserspace, cpuType + `, or set "datapath: kernel"`},
+		{"amd64", "avx2", core.DatapathUserspace, ""},
+		{"arm", "neon", core.DatapathUserspace, ""},
+		{"mips", "", core.DatapathKernel, ""},
+		{"amd64", "ssse3", core.DatapathUserspace, cpuType + `, or set "datapath: kernel"`},
 		{"amd64", "generic", "", cpuType},
-		{"arm", "generic", overlay.DatapathWireGuardGo, `set "datapath: userspace", or set "datapath: kernel"`},
-		{"mips", "generic", overlay.DatapathWireGuardGo, `set "datapath: kernel"`},
+		{"arm", "generic", core.DatapathWireGuardGo, `set "datapath: userspace", or set "datapath: kernel"`},
+		{"mips", "generic", core.DatapathWireGuardGo, `set "datapath: kernel"`},
 		{"arm", "scalar", "", "use a machine with AVX2 or NEON"},
 	} {
 		var got string
-		for _, f := range ofCipher(overlay.SelfStatus{Cipher: c.cipher, Datapath: c.datapath}, c.arch) {
+		for _, f := range ofCipher(core.SelfStatus{Cipher: c.cipher, Datapath: c.datapath}, c.arch) {
 			_, got, _ = strings.Cut(f.Fix, ", ")
 		}
 		if got != c.want {

@@ -9,12 +9,12 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // checkDisk warns if the state directory cannot take a new copy of each of its files. The daemon notices a full disk
 // only with its next write.
-func checkDisk(dir string) []overlay.Finding {
+func checkDisk(dir string) []core.Finding {
 	var stat unix.Statfs_t
 	if unix.Statfs(dir, &stat) != nil {
 		return nil // the start reports a directory that is missing
@@ -30,8 +30,8 @@ func checkDisk(dir string) []overlay.Finding {
 }
 
 // diskFindings warns if the file system at mount is read-only, has no free inode, or has less than need bytes free.
-func diskFindings(dir, mount string, stat unix.Statfs_t, need uint64) []overlay.Finding {
-	f := overlay.Finding{Check: "disk", Fix: "free space; this shows what takes it: " + finding.Command("du", "-xh", "-d", "2", mount) + " | sort -h | tail"}
+func diskFindings(dir, mount string, stat unix.Statfs_t, need uint64) []core.Finding {
+	f := core.Finding{Check: "disk", Fix: "free space; this shows what takes it: " + finding.Command("du", "-xh", "-d", "2", mount) + " | sort -h | tail"}
 	switch block := uint64(stat.Bsize); {
 	case stat.Flags&unix.ST_RDONLY != 0:
 		f.Cause = "the file system of " + dir + " is read-only"
@@ -49,7 +49,7 @@ func diskFindings(dir, mount string, stat unix.Statfs_t, need uint64) []overlay.
 	default:
 		return nil
 	}
-	return []overlay.Finding{f}
+	return []core.Finding{f}
 }
 
 // mountPoint returns the highest directory above dir that is on the same device.

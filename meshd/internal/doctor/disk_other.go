@@ -2,7 +2,7 @@
 
 package doctor
 
-import "github.com/planetmesh/planetmesh/overlay"
+import "github.com/planetmesh/planetmesh/overlay/core"
 
 // checkDisk leaves a full disk to the daemon, which warns when a write fails.
-func checkDisk(string) []overlay.Finding { return nil }
+func checkDisk(string) []core.Finding { return nil }

@@ -13,12 +13,12 @@ import (
 	"github.com/planetmesh/planetmesh/meshd/internal/attach"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 type daemon struct {
 	ctl.Status
-	diagnosis overlay.Diagnosis
+	diagnosis core.Diagnosis
 	err       error // of Diagnose
 }
 
@@ -26,41 +26,41 @@ type client struct{ *daemon }
 
 func (client) About(context.Context) (ctl.About, error)     { return ctl.About{}, nil }
 func (c client) Status(context.Context) (ctl.Status, error) { return c.daemon.Status, nil }
-func (c client) Diagnose(context.Context, ctl.DiagnoseRequest) (overlay.Diagnosis, error) {
+func (c client) Diagnose(context.Context, ctl.DiagnoseRequest) (core.Diagnosis, error) {
 	return c.diagnosis, c.err
 }
 
 func TestFindingsFollowFromTheStatus(t *testing.T) {
-	filtered := []overlay.Finding{{Check: "udp-port-filtered", Note: true}}
+	filtered := []core.Finding{{Check: "udp-port-filtered", Note: true}}
 	for want, change := range map[string]func(d *daemon){
 		"":                                   func(*daemon) {},
-		"of-a-later-release":                 func(d *daemon) { d.Findings = []overlay.Finding{{Check: "of-a-later-release"}} },
+		"of-a-later-release":                 func(d *daemon) { d.Findings = []core.Finding{{Check: "of-a-later-release"}} },
 		"(udp-port-filtered)":                func(d *daemon) { d.Findings = filtered },
-		"udp-port-filtered peer-down":        func(d *daemon) { d.Findings, d.Peers[1].State = filtered, overlay.PeerKnown },
+		"udp-port-filtered peer-down":        func(d *daemon) { d.Findings, d.Peers[1].State = filtered, core.PeerKnown },
 		"udp-port-filtered (no-direct-path)": func(d *daemon) { d.Findings, d.Peers[1].Relayed = filtered, true },
 		"udp-port-filtered": func(d *daemon) {
-			d.Findings, d.Peers[1].Paths = filtered, []overlay.PathStatus{{Kind: "direct"}, {Kind: "second-port", InUse: true}}
+			d.Findings, d.Peers[1].Paths = filtered, []core.PathStatus{{Kind: "direct"}, {Kind: "second-port", InUse: true}}
 		},
 		"(uplink-down)": func(d *daemon) {
-			d.Findings, d.Peers[1].Paths = []overlay.Finding{{Check: "uplink-down", Note: true}}, []overlay.PathStatus{{Kind: "second-port", InUse: true}}
+			d.Findings, d.Peers[1].Paths = []core.Finding{{Check: "uplink-down", Note: true}}, []core.PathStatus{{Kind: "second-port", InUse: true}}
 		},
 		"(udp-port-filtered) (nat)": func(d *daemon) {
-			d.Findings, d.Self.NAT, d.Peers[1].State, d.Peers[1].Intermittent = filtered, overlay.NATSymmetric, overlay.PeerUnreachable, true
+			d.Findings, d.Self.NAT, d.Peers[1].State, d.Peers[1].Intermittent = filtered, core.NATSymmetric, core.PeerUnreachable, true
 		},
 		"(slow-cipher)": func(d *daemon) { d.Status.Self.Cipher = "ssse3" },
 		"(packet-drops)": func(d *daemon) {
 			d.Counters = map[string]uint64{"datapath.source_not_allowed": 100, "link.receive_buffer_full": 3}
 		},
-		"(nat)":                 func(d *daemon) { d.Self.NAT = overlay.NATSymmetric },
+		"(nat)":                 func(d *daemon) { d.Self.NAT = core.NATSymmetric },
 		"(path-mtu)":            func(d *daemon) { d.Peers[0].MTU = 1312 },
 		"(single-issuer)":       func(d *daemon) { d.Self.Issuers, d.Peers[0].Issuer = d.Self.Issuers[:1], false },
-		"(route-collision)":     func(d *daemon) { d.Refused = []overlay.RefusedStatus{{Reason: "not within the accept list"}} },
-		"issuer-down peer-down": func(d *daemon) { d.Self.Issuer, d.Peers[0].State = false, overlay.PeerUnreachable },
+		"(route-collision)":     func(d *daemon) { d.Refused = []core.RefusedStatus{{Reason: "not within the accept list"}} },
+		"issuer-down peer-down": func(d *daemon) { d.Self.Issuer, d.Peers[0].State = false, core.PeerUnreachable },
 		"old-daemon warning":    func(d *daemon) { d.err, d.Warnings = ctl.ErrOldDaemon, []string{"x; fix: reboot"} },
 	} {
-		d := &daemon{Status: ctl.Status{Status: overlay.Status{
-			Time: time.Now(), Self: overlay.SelfStatus{Gateway: "a", MTU: 1420, Issuer: true, Issuers: []string{"a", "b"}},
-			Peers: []overlay.PeerStatus{{Gateway: "b", State: overlay.PeerUp, Issuer: true}, {Gateway: "c", State: overlay.PeerUp}},
+		d := &daemon{Status: ctl.Status{Status: core.Status{
+			Time: time.Now(), Self: core.SelfStatus{Gateway: "a", MTU: 1420, Issuer: true, Issuers: []string{"a", "b"}},
+			Peers: []core.PeerStatus{{Gateway: "b", State: core.PeerUp, Issuer: true}, {Gateway: "c", State: core.PeerUp}},
 		}}}
 		change(d)
 		r, err := Doctor{Daemon: client{d}, Load: func(string) (*conf.Config, error) { return conf.Default(), nil }}.Examine(t.Context(), ctl.DiagnoseRequest{})

@@ -5,7 +5,7 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // manyDrops is the count from which drops are worth a note. A few occur whenever routes or keys change.
@@ -23,10 +23,10 @@ var dropCauses = map[string]struct{ cause, fix string }{
 }
 
 // ofDrops notes the counters of the status that say that much traffic was dropped since the start.
-func ofDrops(counters map[string]uint64) (found []overlay.Finding) {
+func ofDrops(counters map[string]uint64) (found []core.Finding) {
 	for _, name := range slices.Sorted(maps.Keys(dropCauses)) {
 		if n := counters[name]; n >= manyDrops {
-			found = append(found, overlay.Finding{
+			found = append(found, core.Finding{
 				Check: "packet-drops", Note: true, Fix: "if the count still rises, " + dropCauses[name].fix,
 				Cause: fmt.Sprintf("since its start, this gateway has dropped %d packets %s (%s)", n, dropCauses[name].cause, name),
 			})

@@ -7,17 +7,17 @@ import (
 	"os"
 	"sync"
 
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // StoredStatus returns the status that the gateway of a state directory would have at its start.
 // It opens the gateway without a device and a network, and writes nothing to the directory. So it meets the errors
 // that a start would.
-func StoredStatus(ctx context.Context, dir string) (overlay.Status, error) {
-	store := &copyOnWrite{disk: overlay.OpenDir(dir), changed: make(map[string]bool)}
-	mesh, err := overlay.Open(ctx, overlay.Config{Store: store, Device: overlay.DeviceNone, ListenPacket: listenUnplugged})
+func StoredStatus(ctx context.Context, dir string) (core.Status, error) {
+	store := &copyOnWrite{disk: core.OpenDir(dir), changed: make(map[string]bool)}
+	mesh, err := core.Open(ctx, core.Config{Store: store, Device: core.DeviceNone, ListenPacket: listenUnplugged})
 	if err != nil {
-		return overlay.Status{}, err
+		return core.Status{}, err
 	}
 	s := mesh.Status()
 	_ = mesh.Close() // nothing of this run is kept
@@ -26,8 +26,8 @@ func StoredStatus(ctx context.Context, dir string) (overlay.Status, error) {
 
 // copyOnWrite is a store that reads from a directory and writes to memory.
 type copyOnWrite struct {
-	overlay.MemStore
-	disk overlay.Store
+	core.MemStore
+	disk core.Store
 
 	mu      sync.Mutex      // guards all below
 	changed map[string]bool // the names that were saved or deleted; Load takes them from memory
@@ -73,4 +73,4 @@ func (u unplugged) ReadFrom(b []byte) (int, net.Addr, error) {
 }
 
 func (unplugged) WriteTo(b []byte, _ net.Addr) (int, error) { return len(b), nil }
-func (unplugged) LocalAddr() net.Addr                       { return &net.UDPAddr{Port: overlay.DefaultPort} }
+func (unplugged) LocalAddr() net.Addr                       { return &net.UDPAddr{Port: core.DefaultPort} }

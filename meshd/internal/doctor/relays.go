@@ -4,7 +4,7 @@ import (
 	"slices"
 
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // Relays returns the permanent members that relay, including this gateway.
@@ -21,26 +21,26 @@ func Relays(s ctl.Status) (relays []string) {
 }
 
 // permanent returns the peers that are not ephemeral and that have not left, been revoked or expired.
-func permanent(s ctl.Status) []overlay.PeerStatus {
-	return slices.DeleteFunc(slices.Clone(s.Peers), func(p overlay.PeerStatus) bool {
-		return p.Ephemeral || slices.Contains([]overlay.PeerState{overlay.PeerLeft, overlay.PeerRevoked, overlay.PeerExpired}, p.State)
+func permanent(s ctl.Status) []core.PeerStatus {
+	return slices.DeleteFunc(slices.Clone(s.Peers), func(p core.PeerStatus) bool {
+		return p.Ephemeral || slices.Contains([]core.PeerState{core.PeerLeft, core.PeerRevoked, core.PeerExpired}, p.State)
 	})
 }
 
 // ofRelays reports that a mesh has fewer than two relays. A relay forwards the packets of two gateways that have no direct
 // path. The finding is a warning while this gateway depends on the only relay, and otherwise a note.
 // A mesh of fewer than three sites gets no finding, because a relay is of no use there.
-func ofRelays(s ctl.Status) (warnings, notes []overlay.Finding) {
+func ofRelays(s ctl.Status) (warnings, notes []core.Finding) {
 	relays := Relays(s)
 	sites := map[string]bool{s.Self.Site: true}
 	for _, p := range permanent(s) {
 		sites[p.Site] = true
 	}
-	relayed := peersUp(s, func(p overlay.PeerStatus) bool {
+	relayed := peersUp(s, func(p core.PeerStatus) bool {
 		settled := s.Time.Sub(p.Since) >= settling // a new session may begin on a relay
 		return p.Relayed && settled && !p.Ephemeral && !p.Intermittent && !p.Leaf
 	})
-	f := overlay.Finding{Check: "single-relay", Fix: "let another gateway with a public address relay; on an issuer: meshd grants add GATEWAY --relay"}
+	f := core.Finding{Check: "single-relay", Fix: "let another gateway with a public address relay; on an issuer: meshd grants add GATEWAY --relay"}
 	switch {
 	case len(relays) > 1 || len(sites) < 3 || s.Self.Leaf: // a leaf does not list all gateways
 		return nil, nil
@@ -49,10 +49,10 @@ func ofRelays(s ctl.Status) (warnings, notes []overlay.Finding) {
 		f.Cause = "no gateway relays: sites without a direct path are disconnected"
 	case len(relayed) > 0:
 		f.Cause = "only " + relays[0] + " relays: while it is down, this gateway cannot reach " + names(relayed)
-		return []overlay.Finding{f}, nil
+		return []core.Finding{f}, nil
 	default:
 		f.Cause = "only " + relays[0] + " relays: while it is down, sites without a direct path are disconnected"
 	}
 	f.Note = true
-	return nil, []overlay.Finding{f}
+	return nil, []core.Finding{f}
 }

@@ -16,7 +16,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // examineStopped fills r for a daemon that does not run. It looks for what would keep the daemon from starting: first in
@@ -33,7 +33,7 @@ func (d Doctor) examineStopped(ctx context.Context, r *Report) error {
 		r.skip("the state, the port and the interface: the configuration names them")
 	} else {
 		if locked(c.State) {
-			r.add(overlay.Finding{
+			r.add(core.Finding{
 				Check: "state-in-use", Cause: "no daemon answers in this run directory, but a process has locked " + c.State,
 				Fix: "give doctor the --run directory of that daemon; fuser " + finding.Command(filepath.Join(c.State, "lock")) + " shows the process",
 			})
@@ -47,17 +47,17 @@ func (d Doctor) examineStopped(ctx context.Context, r *Report) error {
 		switch {
 		case errors.Is(err, fs.ErrPermission), ctx.Err() != nil:
 			return cmp.Or(ctx.Err(), err)
-		case errors.Is(err, overlay.ErrNoState):
-			r.add(overlay.Finding{Check: "no-state", Cause: c.State + " holds no gateway", Fix: d.Hint(err)})
+		case errors.Is(err, core.ErrNoState):
+			r.add(core.Finding{Check: "no-state", Cause: c.State + " holds no gateway", Fix: d.Hint(err)})
 			return nil
 		case s.Self.Excluded != "":
-			r.add(overlay.Finding{
+			r.add(core.Finding{
 				Check: "membership", Cause: "this gateway was " + string(s.Self.Excluded) + ", and would announce nothing",
 				Fix: "start it: meshd status then says what to save before you delete its state; to rejoin, get a new ticket",
 			})
-		case errors.Is(err, overlay.ErrStateExposed) && len(exposed) > 0: // exposedKeys has reported the cause
+		case errors.Is(err, core.ErrStateExposed) && len(exposed) > 0: // exposedKeys has reported the cause
 		case err != nil:
-			r.add(overlay.Finding{Check: "state", Cause: err.Error(), Fix: d.Hint(err)})
+			r.add(core.Finding{Check: "state", Cause: err.Error(), Fix: d.Hint(err)})
 		}
 		for _, f := range s.Findings {
 			if f.Check == "state-damaged" {
@@ -67,7 +67,7 @@ func (d Doctor) examineStopped(ctx context.Context, r *Report) error {
 		r.add(checkDisk(c.State)...)
 		r.add(d.checkHost(c, s.Self.Overlay)...)
 	}
-	f := overlay.Finding{Check: "not-running", Cause: "meshd is not running", Command: d.Start}
+	f := core.Finding{Check: "not-running", Cause: "meshd is not running", Command: d.Start}
 	f.Fix = "start it; if it stops again, its log says why (journalctl -u meshd)"
 	if len(r.Findings) > 0 {
 		f.Fix = "start it after the fixes above"
@@ -77,13 +77,13 @@ func (d Doctor) examineStopped(ctx context.Context, r *Report) error {
 }
 
 // badConfig returns a finding for each error in a configuration, up to maxListed. effect begins the cause of each finding.
-func (d Doctor) badConfig(effect string, err error) (found []overlay.Finding) {
+func (d Doctor) badConfig(effect string, err error) (found []core.Finding) {
 	faults, ok := errors.AsType[conf.Faults](err)
 	if !ok {
-		return []overlay.Finding{{Check: "configuration", Cause: effect + err.Error(), Fix: d.Hint(err)}}
+		return []core.Finding{{Check: "configuration", Cause: effect + err.Error(), Fix: d.Hint(err)}}
 	}
 	for _, fault := range faults[:min(len(faults), maxListed)] {
-		found = append(found, overlay.Finding{Check: "configuration", Cause: effect + fault.Error(), Fix: "edit that line; " + d.Hint(err) + " lists all errors"})
+		found = append(found, core.Finding{Check: "configuration", Cause: effect + fault.Error(), Fix: "edit that line; " + d.Hint(err) + " lists all errors"})
 	}
 	return found
 }
@@ -93,20 +93,20 @@ func locked(dir string) bool {
 	if _, err := os.Stat(filepath.Join(dir, "lock")); err != nil {
 		return false
 	}
-	unlock, err := overlay.OpenDir(dir).Lock()
+	unlock, err := core.OpenDir(dir).Lock()
 	if err == nil {
 		_ = unlock() // if this fails, the end of this process releases the lock
 	}
-	return errors.Is(err, overlay.ErrStateInUse)
+	return errors.Is(err, core.ErrStateInUse)
 }
 
 // exposedKeys warns of the keys in a state directory that other users can read. meshd refuses to start with such keys.
-func exposedKeys(dir string) []overlay.Finding {
+func exposedKeys(dir string) []core.Finding {
 	entries, _ := os.ReadDir(dir) // StoredStatus reports a directory that cannot be read
 	var files []string
 	for _, e := range entries {
 		if strings.HasSuffix(e.Name(), ".key") {
-			if _, err := overlay.OpenDir(dir).Load(e.Name()); errors.Is(err, overlay.ErrStateExposed) {
+			if _, err := core.OpenDir(dir).Load(e.Name()); errors.Is(err, core.ErrStateExposed) {
 				files = append(files, filepath.Join(dir, e.Name()))
 			}
 		}
@@ -114,7 +114,7 @@ func exposedKeys(dir string) []overlay.Finding {
 	if len(files) == 0 {
 		return nil
 	}
-	return []overlay.Finding{{
+	return []core.Finding{{
 		Check: "key-exposed", Cause: "meshd does not start with keys that other users can read: " + strings.Join(files, ", "),
 		Fix:     "restrict them; if another user may have read them, revoke this gateway and rejoin",
 		Command: finding.Command(append([]string{"chmod", "600"}, files...)...),
@@ -123,20 +123,20 @@ func exposedKeys(dir string) []overlay.Finding {
 
 // checkHost checks that the UDP port is free and, for device tun, that the interface can be created.
 // own is the gateway's overlay address, if the state can be read.
-func (d Doctor) checkHost(c *conf.Config, own netip.Addr) (found []overlay.Finding) {
+func (d Doctor) checkHost(c *conf.Config, own netip.Addr) (found []core.Finding) {
 	port := c.Port
-	tun := c.Device == overlay.DeviceTUN && runtime.GOOS == "linux"
+	tun := c.Device == core.DeviceTUN && runtime.GOOS == "linux"
 	existing, _ := net.InterfaceByName(c.Interface) // nil if there is none
 	if tun && existing != nil && isLeftForRestart(existing, own) {
 		return nil // the next start takes over the interface and the port
 	}
 	// Without the key port, device tun uses the default port, and the other devices pick a free port.
 	if port == 0 && tun {
-		port = overlay.DefaultPort
+		port = core.DefaultPort
 	}
 	if port != 0 {
 		if conn, err := net.ListenUDP("udp", &net.UDPAddr{Port: int(port)}); err != nil {
-			found = append(found, overlay.Finding{Check: "port-in-use", Cause: err.Error(), Fix: d.Hint(err)})
+			found = append(found, core.Finding{Check: "port-in-use", Cause: err.Error(), Fix: d.Hint(err)})
 		} else {
 			_ = conn.Close() // nothing was sent
 		}
@@ -144,13 +144,13 @@ func (d Doctor) checkHost(c *conf.Config, own netip.Addr) (found []overlay.Findi
 	if !tun {
 		return found
 	}
-	if _, err := os.Stat("/dev/net/tun"); err != nil && c.Datapath != overlay.DatapathKernel {
-		found = append(found, overlay.Finding{
+	if _, err := os.Stat("/dev/net/tun"); err != nil && c.Datapath != core.DatapathKernel {
+		found = append(found, core.Finding{
 			Check: "tun", Cause: "/dev/net/tun is missing", Fix: "load the module; in a container, pass the device", Command: "modprobe tun",
 		})
 	}
 	if existing != nil {
-		found = append(found, overlay.Finding{
+		found = append(found, core.Finding{
 			Check: "interface-exists", Cause: fmt.Sprintf("an interface %s exists already", c.Interface),
 			Fix:     "if another gateway or program uses it, set another \"interface:\" in the configuration; otherwise delete it",
 			Command: finding.Command("ip", "link", "del", "dev", c.Interface),

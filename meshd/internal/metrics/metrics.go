@@ -21,13 +21,13 @@ import (
 	"github.com/planetmesh/planetmesh/meshd/internal/attach"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
 	"github.com/planetmesh/planetmesh/meshd/internal/services"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // Source is the gateway. Its methods must be safe for concurrent use.
 type Source interface {
 	Status() ctl.Status
-	Limits() []overlay.Limit
+	Limits() []core.Limit
 }
 
 // maxScrapes bounds the scrapes in progress, each of which holds all samples in memory.
@@ -91,7 +91,7 @@ func (fs *families) addRoutes(s ctl.Status) {
 	up := make(map[gateway]bool, len(s.Peers))
 	intermittent := make(map[gateway]bool) // the intermittent members that are not up
 	for _, p := range s.Peers {
-		if p.State == overlay.PeerUp {
+		if p.State == core.PeerUp {
 			up[gateway{p.Gateway, p.Site}] = true
 		} else if p.Intermittent {
 			intermittent[gateway{p.Gateway, p.Site}] = true
@@ -121,7 +121,7 @@ func (fs *families) addRoutes(s ctl.Status) {
 	fs.gauge("route_conflicts", "Prefixes that are granted to two sites.").set(float64(len(s.Conflicts)))
 }
 
-func (fs *families) addServices(s overlay.Status) {
+func (fs *families) addServices(s core.Status) {
 	info := fs.gauge("service_info", "Always 1; the labels have the observed state of an exit, an exit node, a SNAT prefix or a domain.")
 	for _, service := range services.Of(s) {
 		info.set(1, labels("kind", string(service.Kind), "name", service.Name, "state", string(service.State))...)
@@ -158,7 +158,7 @@ func (fs *families) addAttachments(attachments []attach.Status, now time.Time) {
 	}
 }
 
-func (fs *families) addLimits(limits []overlay.Limit) {
+func (fs *families) addLimits(limits []core.Limit) {
 	used := fs.gauge("limit_used", "Current use of a size limit.")
 	most := fs.gauge("limit_max", "Value of a size limit.")
 	for _, limit := range limits {

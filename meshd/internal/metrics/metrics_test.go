@@ -16,55 +16,55 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testsupport/golden"
 	"github.com/planetmesh/planetmesh/meshd/internal/attach"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 type fixed struct{ status ctl.Status }
 
 func (f fixed) Status() ctl.Status { return f.status }
-func (fixed) Limits() []overlay.Limit {
-	return []overlay.Limit{{Name: "acl_rules", Used: 3, Max: 2000}}
+func (fixed) Limits() []core.Limit {
+	return []core.Limit{{Name: "acl_rules", Used: 3, Max: 2000}}
 }
 
 // newStatus has every metric, and the inputs that could make two samples alike or a label invalid.
 func newStatus() fixed {
 	now, prefix := time.Date(2027, 1, 1, 0, 0, 0, 0, time.UTC), netip.MustParsePrefix
-	peer := func(site string, state overlay.PeerState) overlay.PeerStatus {
-		return overlay.PeerStatus{
+	peer := func(site string, state core.PeerState) core.PeerStatus {
+		return core.PeerStatus{
 			Gateway: "gw-" + site, Site: site, State: state, RTT: 20 * time.Millisecond, Loss: 0.25, RxBytes: 1, TxBytes: 2, NotAfter: now.Add(time.Hour),
 		}
 	}
-	relayed, tls, namesake := peer("b", overlay.PeerUp), peer("c", overlay.PeerUp), peer("b", overlay.PeerKnown)
+	relayed, tls, namesake := peer("b", core.PeerUp), peer("c", core.PeerUp), peer("b", core.PeerKnown)
 	relayed.Relayed, relayed.Relay, relayed.Software = true, "gw-c", "a\"} 1\n\\\xff"
 	tls.TLS, tls.Ephemeral = true, true
-	relayed.Queue = &overlay.QueueStatus{Rate: 8e6, Delay: 3 * time.Millisecond, Drops: 9}
-	direct := overlay.PathStatus{Kind: "direct", Address: netip.MustParseAddrPort("192.0.2.2:17946"), RTT: time.Millisecond, Loss: 0.5}
-	relayed.Paths, relayed.PathReason = []overlay.PathStatus{direct, direct, {Kind: "relay", Relay: "gw-c", Loss: 0.25}}, "loss"
-	tls.Paths, tls.Blocked = []overlay.PathStatus{direct}, true
+	relayed.Queue = &core.QueueStatus{Rate: 8e6, Delay: 3 * time.Millisecond, Drops: 9}
+	direct := core.PathStatus{Kind: "direct", Address: netip.MustParseAddrPort("192.0.2.2:17946"), RTT: time.Millisecond, Loss: 0.5}
+	relayed.Paths, relayed.PathReason = []core.PathStatus{direct, direct, {Kind: "relay", Relay: "gw-c", Loss: 0.25}}, "loss"
+	tls.Paths, tls.Blocked = []core.PathStatus{direct}, true
 	namesake.Organisation = "other"
-	laptop := peer("g", overlay.PeerUnreachable)
+	laptop := peer("g", core.PeerUnreachable)
 	laptop.Intermittent = true
 	return fixed{ctl.Status{
-		Status: overlay.Status{
-			Time: now, Mesh: overlay.MeshStatus{Name: "planet"}, Findings: []overlay.Finding{{Check: "rp-filter"}, {Check: "nat", Note: true}},
-			Self: overlay.SelfStatus{
-				Gateway: "gw-a", Site: "a", Datapath: overlay.DatapathUserspace, NAT: overlay.NATCone, Issuers: []string{"gw-a"},
+		Status: core.Status{
+			Time: now, Mesh: core.MeshStatus{Name: "planet"}, Findings: []core.Finding{{Check: "rp-filter"}, {Check: "nat", Note: true}},
+			Self: core.SelfStatus{
+				Gateway: "gw-a", Site: "a", Datapath: core.DatapathUserspace, NAT: core.NATCone, Issuers: []string{"gw-a"},
 				OffersExit: true, ExitUsers: []string{"b"}, ExitNodes: []string{"d"}, SNAT: []netip.Prefix{prefix("10.1.0.0/24")},
-				Domains: []string{"corp.example"}, DNSServers: []overlay.DNSServerStatus{{Zone: "corp.example", State: "up"}, {Zone: "corp.example", State: "down"}},
-				NotAfter: now.Add(time.Hour), CANotAfter: now.Add(2 * time.Hour), Queue: &overlay.QueueStatus{Rate: 16e6, Delay: 4 * time.Millisecond, Bytes: 1500},
+				Domains: []string{"corp.example"}, DNSServers: []core.DNSServerStatus{{Zone: "corp.example", State: "up"}, {Zone: "corp.example", State: "down"}},
+				NotAfter: now.Add(time.Hour), CANotAfter: now.Add(2 * time.Hour), Queue: &core.QueueStatus{Rate: 16e6, Delay: 4 * time.Millisecond, Bytes: 1500},
 			},
-			Peers: []overlay.PeerStatus{
-				peer("b", overlay.PeerExpired), relayed, namesake, tls, peer("c", overlay.PeerUnreachable),
-				peer("d", overlay.PeerUnreachable), peer("e", overlay.PeerRevoked), peer("f", overlay.PeerLeft), laptop,
+			Peers: []core.PeerStatus{
+				peer("b", core.PeerExpired), relayed, namesake, tls, peer("c", core.PeerUnreachable),
+				peer("d", core.PeerUnreachable), peer("e", core.PeerRevoked), peer("f", core.PeerLeft), laptop,
 			},
-			Routes: []overlay.RouteStatus{
+			Routes: []core.RouteStatus{
 				{Prefix: prefix("10.1.0.0/24"), Gateway: "gw-a", Site: "a", Local: true, Carrier: "gw-a"},
 				{Prefix: prefix("10.1.1.0/24"), Gateway: "gw-a", Site: "a", Local: true, Carrier: "gw-a2"},
 				{Prefix: prefix("10.2.0.0/24"), Gateway: "gw-b", Site: "b", Standby: []string{"gw-b2"}},
 				{Prefix: prefix("10.4.0.0/24"), Gateway: "gw-d", Site: "d"},
 				{Prefix: prefix("10.99.0.1/32"), Gateway: "gw-g", Site: "g"},
 			},
-			Conflicts: make([]overlay.ConflictStatus, 1), Refused: make([]overlay.RefusedStatus, 2),
+			Conflicts: make([]core.ConflictStatus, 1), Refused: make([]core.RefusedStatus, 2),
 			Counters: map[string]uint64{"link.probes": 7, "link.replay": 3, "future.new-reason.x": 4, equivocating: 1},
 		},
 		Attachments: []attach.Status{

@@ -4,7 +4,7 @@ import (
 	"slices"
 
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // The values of the label path.
@@ -16,9 +16,9 @@ const (
 )
 
 // pathOf returns the value of the label path, which says how a peer is reached.
-func pathOf(p overlay.PeerStatus) string {
+func pathOf(p core.PeerStatus) string {
 	switch {
-	case p.State != overlay.PeerUp:
+	case p.State != core.PeerUp:
 		return pathNone
 	case p.TLS:
 		return pathTLS
@@ -49,14 +49,14 @@ func (fs *families) addPeers(s ctl.Status) {
 		l := labels("peer", p.Gateway, "peer_site", p.Site, "peer_organisation", p.Organisation)
 		info.set(1, with(l, "state", string(p.State), "path", pathOf(*p), "relay", p.Relay, "reason", string(p.PathReason),
 			"software", p.Software, "ephemeral", trueIf(p.Ephemeral), "intermittent", trueIf(p.Intermittent), "blocked", trueIf(p.Blocked))...)
-		up.set(oneIf(p.State == overlay.PeerUp), l...)
-		if p.State == overlay.PeerUp {
+		up.set(oneIf(p.State == core.PeerUp), l...)
+		if p.State == core.PeerUp {
 			rtt.set(p.RTT.Seconds(), l...)
 			loss.set(p.Loss, l...)
 		}
 		for i, path := range p.Paths {
 			// Two samples must not have the same labels, so only the first of such paths is exported.
-			sameLabels := func(q overlay.PathStatus) bool {
+			sameLabels := func(q core.PathStatus) bool {
 				return q.Kind == path.Kind && q.Address == path.Address && q.Relay == path.Relay
 			}
 			if len(p.Paths) > 1 && !slices.ContainsFunc(p.Paths[:i], sameLabels) {
@@ -81,9 +81,9 @@ func (fs *families) addPeers(s ctl.Status) {
 
 // addPeerCounts exports the number of peers for every possible combination of state and path. It includes the counts of
 // zero, so that no time series appears or ends when a peer changes its state.
-func (fs *families) addPeerCounts(peers []overlay.PeerStatus) {
+func (fs *families) addPeerCounts(peers []core.PeerStatus) {
 	type class struct {
-		state overlay.PeerState
+		state core.PeerState
 		path  string
 	}
 	count := make(map[class]float64)
@@ -92,8 +92,8 @@ func (fs *families) addPeerCounts(peers []overlay.PeerStatus) {
 	}
 	f := fs.gauge("peers", "Other gateways, by state and path.")
 	for _, c := range []class{
-		{overlay.PeerUp, pathDirect}, {overlay.PeerUp, pathRelayed}, {overlay.PeerUp, pathTLS}, {overlay.PeerKnown, pathNone},
-		{overlay.PeerUnreachable, pathNone}, {overlay.PeerExpired, pathNone}, {overlay.PeerLeft, pathNone}, {overlay.PeerRevoked, pathNone},
+		{core.PeerUp, pathDirect}, {core.PeerUp, pathRelayed}, {core.PeerUp, pathTLS}, {core.PeerKnown, pathNone},
+		{core.PeerUnreachable, pathNone}, {core.PeerExpired, pathNone}, {core.PeerLeft, pathNone}, {core.PeerRevoked, pathNone},
 	} {
 		f.set(count[c], labels("state", string(c.state), "path", c.path)...)
 	}
@@ -102,17 +102,17 @@ func (fs *families) addPeerCounts(peers []overlay.PeerStatus) {
 // members returns the peers that get series of their own. It leaves out the peers that have left or were revoked.
 // Labels must be unique, so of two machines with the same name, as after a replacement, it returns only one, and prefers
 // the machine that is up.
-func members(peers []overlay.PeerStatus) (out []*overlay.PeerStatus) {
+func members(peers []core.PeerStatus) (out []*core.PeerStatus) {
 	index := make(map[[3]string]int, len(peers)) // the position of each name in out
 	for i := range peers {
 		p := &peers[i]
 		name := [3]string{p.Gateway, p.Site, p.Organisation}
 		switch at, seen := index[name]; {
-		case p.State == overlay.PeerLeft || p.State == overlay.PeerRevoked: // not a member
+		case p.State == core.PeerLeft || p.State == core.PeerRevoked: // not a member
 		case !seen:
 			index[name] = len(out)
 			out = append(out, p)
-		case p.State == overlay.PeerUp:
+		case p.State == core.PeerUp:
 			out[at] = p
 		}
 	}

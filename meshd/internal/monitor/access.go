@@ -7,16 +7,16 @@ import (
 	"net/url"
 	"strings"
 
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // securityPolicy allows the page's own files only. Trusted Types make the browser refuse to parse any string as HTML.
 const securityPolicy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; " +
 	"base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'"
 
-// addressOwner is the part of overlay.Mesh that identifies clients.
+// addressOwner is the part of core.Mesh that identifies clients.
 type addressOwner interface {
-	WhoIs(netip.Addr) (overlay.Caller, error)
+	WhoIs(netip.Addr) (core.Caller, error)
 }
 
 // access refuses requests from other organisations and with a foreign Host header, and passes the others on.

@@ -7,17 +7,17 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // organisations has the owner of each address.
 type organisations map[string]string
 
-func (o organisations) WhoIs(addr netip.Addr) (overlay.Caller, error) {
+func (o organisations) WhoIs(addr netip.Addr) (core.Caller, error) {
 	if name, ok := o[addr.String()]; ok {
-		return overlay.Caller{Organisation: name}, nil
+		return core.Caller{Organisation: name}, nil
 	}
-	return overlay.Caller{}, overlay.ErrUnknownGateway
+	return core.Caller{}, core.ErrUnknownGateway
 }
 
 func TestForeignHostsAndOtherOrganisationsAreRefused(t *testing.T) {
@@ -56,15 +56,15 @@ func TestForeignHostsAndOtherOrganisationsAreRefused(t *testing.T) {
 	}
 }
 
-type fixedStatus overlay.Status
+type fixedStatus core.Status
 
-func (f fixedStatus) Status() overlay.Status { return overlay.Status(f) }
+func (f fixedStatus) Status() core.Status { return core.Status(f) }
 
 func TestTargetsArePermanentMembersOfThisOrganisation(t *testing.T) {
 	addr, w := netip.MustParseAddr, httptest.NewRecorder()
-	targets{fixedStatus{Self: overlay.SelfStatus{Gateway: "a", Overlay: addr("fd00::1")}, Peers: []overlay.PeerStatus{
-		{Gateway: "b", Overlay: addr("fd00::2"), State: overlay.PeerUnreachable},
-		{Organisation: "other"}, {Ephemeral: true}, {State: overlay.PeerLeft}, {State: overlay.PeerRevoked}, {State: overlay.PeerUnreachable, Intermittent: true},
+	targets{fixedStatus{Self: core.SelfStatus{Gateway: "a", Overlay: addr("fd00::1")}, Peers: []core.PeerStatus{
+		{Gateway: "b", Overlay: addr("fd00::2"), State: core.PeerUnreachable},
+		{Organisation: "other"}, {Ephemeral: true}, {State: core.PeerLeft}, {State: core.PeerRevoked}, {State: core.PeerUnreachable, Intermittent: true},
 	}}, 9946}.ServeHTTP(w, nil)
 	const want = `[{"targets":["[fd00::1]:9946"],"labels":{"instance":"a"}},{"targets":["[fd00::2]:9946"],"labels":{"instance":"b"}}]`
 	if got := strings.TrimSpace(w.Body.String()); got != want {

@@ -23,7 +23,7 @@ import (
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
 	"github.com/planetmesh/planetmesh/meshd/internal/metrics"
 	"github.com/planetmesh/planetmesh/meshd/internal/statuspage"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 const (
@@ -39,8 +39,8 @@ var ErrListen = errors.New("open the port for metrics")
 // Config has the dependencies of a Server. All fields are required.
 type Config struct {
 	Listen   conf.Metrics
-	Device   overlay.DeviceKind
-	Mesh     *overlay.Mesh
+	Device   core.DeviceKind
+	Mesh     *core.Mesh
 	Source   metrics.Source // the status as the control socket has it
 	Software string
 	Log      *slog.Logger
@@ -63,7 +63,7 @@ func Start(cfg Config) (*Server, error) {
 	listen := net.Listen
 	if cfg.Listen.OnOverlay() {
 		addr = netip.AddrPortFrom(cfg.Mesh.Addrs()[0], cfg.Listen.Port)
-		if cfg.Device == overlay.DeviceNetstack {
+		if cfg.Device == core.DeviceNetstack {
 			listen = cfg.Mesh.Listen // the host does not have the overlay address
 		}
 	}

@@ -19,7 +19,7 @@ import (
 	"github.com/planetmesh/planetmesh/meshd/internal/attach"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
 	"github.com/planetmesh/planetmesh/meshd/internal/statuspage"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 	"github.com/planetmesh/planetmesh/planet"
 )
 
@@ -122,58 +122,58 @@ const markup = `<img src=x onerror="document.title='parsed'"></td><script>docume
 // that can come from another gateway is markup.
 type largeMesh struct{}
 
-func (largeMesh) peer(i int) overlay.PeerStatus {
+func (largeMesh) peer(i int) core.PeerStatus {
 	site := fmt.Sprintf("%s-%02d", []string{"africa", "america", "asia", "europe", "oceania"}[i/20], i%20)
 	c := largeMesh{}.cell(0, i)
-	p := overlay.PeerStatus{
-		Gateway: "gw-" + site, Site: site, ID: overlay.GatewayID{byte(i)}.String(), State: overlay.PeerUp, RTT: c.RTT, Loss: *c.Loss, Software: "meshd 0.3.0",
-		Path: netip.AddrPortFrom(netip.AddrFrom4([4]byte{203, 0, 113, byte(i)}), overlay.DefaultPort), Since: time.Now().Add(-time.Hour),
+	p := core.PeerStatus{
+		Gateway: "gw-" + site, Site: site, ID: core.GatewayID{byte(i)}.String(), State: core.PeerUp, RTT: c.RTT, Loss: *c.Loss, Software: "meshd 0.3.0",
+		Path: netip.AddrPortFrom(netip.AddrFrom4([4]byte{203, 0, 113, byte(i)}), core.DefaultPort), Since: time.Now().Add(-time.Hour),
 	}
-	if c.State == overlay.CellDown {
-		p.State, p.Software = overlay.PeerUnreachable, markup
+	if c.State == core.CellDown {
+		p.State, p.Software = core.PeerUnreachable, markup
 	}
 	return p
 }
 
-func (largeMesh) cell(from, to int) overlay.MatrixCell {
+func (largeMesh) cell(from, to int) core.MatrixCell {
 	is := func(i int) bool { return from == i || to == i }
-	c := overlay.MatrixCell{State: overlay.CellUp, Loss: new(0.0), Relayed: from%17 == 5 && to%17 == 5}
+	c := core.MatrixCell{State: core.CellUp, Loss: new(0.0), Relayed: from%17 == 5 && to%17 == 5}
 	c.RTT = time.Duration(math.Abs(float64(from/20-to/20))*60+math.Abs(float64(from%20-to%20))*2+1) * time.Millisecond
 	switch {
 	case is(47), is(25) && is(90):
-		c.State = overlay.CellDown
+		c.State = core.CellDown
 	case is(71):
 		c.Loss = new(0.08)
 	}
 	return c
 }
 
-func (m largeMesh) Status() overlay.Status {
+func (m largeMesh) Status() core.Status {
 	self, now := m.peer(0), time.Now()
-	s := overlay.Status{Time: now, Mesh: overlay.MeshStatus{Name: "acme"}, Warnings: []string{markup}, Self: overlay.SelfStatus{
+	s := core.Status{Time: now, Mesh: core.MeshStatus{Name: "acme"}, Warnings: []string{markup}, Self: core.SelfStatus{
 		Gateway: self.Gateway, Site: self.Site, ID: self.ID, Started: now, NotAfter: now.Add(500 * time.Hour),
 		OffersExit: true, ExitFamilies: []string{"IPv4"}, ExitUsers: []string{"asia-01", markup}, SNAT: []netip.Prefix{netip.MustParsePrefix("10.0.0.0/24")},
-		DNSServers: []overlay.DNSServerStatus{{Addr: netip.MustParseAddrPort("10.0.0.5:53"), Zone: "corp.example", State: "refusing"}},
+		DNSServers: []core.DNSServerStatus{{Addr: netip.MustParseAddrPort("10.0.0.5:53"), Zone: "corp.example", State: "refusing"}},
 	}}
 	for i := 1; i < 100; i++ {
 		p, lan := m.peer(i), netip.PrefixFrom(netip.AddrFrom4([4]byte{10, 0, byte(i), 0}), 24)
-		s.Peers, s.Routes = append(s.Peers, p), append(s.Routes, overlay.RouteStatus{Prefix: lan, Gateway: p.Gateway, Site: p.Site, Why: "only gateway"})
+		s.Peers, s.Routes = append(s.Peers, p), append(s.Routes, core.RouteStatus{Prefix: lan, Gateway: p.Gateway, Site: p.Site, Why: "only gateway"})
 	}
 	s.Routes[0].Why, s.Peers[98].Organisation = markup, markup
 	return s
 }
 
-func (m largeMesh) MatrixRow(_ context.Context, from overlay.GatewayID) (map[overlay.GatewayID]overlay.MatrixCell, error) {
-	row := make(map[overlay.GatewayID]overlay.MatrixCell)
+func (m largeMesh) MatrixRow(_ context.Context, from core.GatewayID) (map[core.GatewayID]core.MatrixCell, error) {
+	row := make(map[core.GatewayID]core.MatrixCell)
 	for to := range 100 {
-		row[overlay.GatewayID{byte(to)}] = m.cell(int(from[0]), to)
+		row[core.GatewayID{byte(to)}] = m.cell(int(from[0]), to)
 	}
 	return row, nil
 }
 
-func (largeMesh) Watch(ctx context.Context) <-chan overlay.Event {
-	events := make(chan overlay.Event, 1)
-	events <- overlay.Event{Time: time.Now(), Kind: overlay.EventRefused, Text: markup}
+func (largeMesh) Watch(ctx context.Context) <-chan core.Event {
+	events := make(chan core.Event, 1)
+	events <- core.Event{Time: time.Now(), Kind: core.EventRefused, Text: markup}
 	context.AfterFunc(ctx, func() { close(events) })
 	return events
 }

@@ -5,13 +5,13 @@ import (
 	"net/http"
 	"net/netip"
 
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // targets serves Prometheus's HTTP service discovery (http_sd_configs). It lists the permanent gateways of this
 // organisation at their overlay addresses, which change with their keys. It assumes that all gateways use the same port.
 type targets struct {
-	mesh interface{ Status() overlay.Status }
+	mesh interface{ Status() core.Status }
 	port uint16
 }
 
@@ -24,8 +24,8 @@ func (t targets) ServeHTTP(w http.ResponseWriter, _ *http.Request) {
 	s := t.mesh.Status()
 	groups := []targetGroup{t.group(s.Self.Overlay, s.Self.Gateway)}
 	for _, p := range s.Peers {
-		inOrganisation := p.Organisation == s.Self.Organisation && p.State != overlay.PeerLeft && p.State != overlay.PeerRevoked
-		expectedDown := p.Intermittent && p.State != overlay.PeerUp
+		inOrganisation := p.Organisation == s.Self.Organisation && p.State != core.PeerLeft && p.State != core.PeerRevoked
+		expectedDown := p.Intermittent && p.State != core.PeerUp
 		if inOrganisation && !p.Ephemeral && !expectedDown {
 			groups = append(groups, t.group(p.Overlay, p.Gateway))
 		}

@@ -25,13 +25,13 @@ import (
 	"github.com/planetmesh/planetmesh/internal/text/plaintext"
 	"github.com/planetmesh/planetmesh/internal/text/yamldoc"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // File is an organisation file. Source has the file's name and the first line of its ACL, for messages about the ACL.
 type File struct {
-	overlay.OrganisationFile
-	Source overlay.FileSource
+	core.OrganisationFile
+	Source core.FileSource
 }
 
 // MaxSize is the limit of a file in bytes.
@@ -68,7 +68,7 @@ const wantFile = "the output of meshd export"
 // Parse reads a file. The error is a yamldoc.Faults, whose entries begin with name.
 func Parse(name string, text []byte) (File, error) {
 	p := &parser{Reader: yamldoc.Reader{Report: yamldoc.Report{File: name}}, names: make(map[string]string)}
-	f := File{Source: overlay.FileSource{File: name}}
+	f := File{Source: core.FileSource{File: name}}
 	if root := p.Document(text, wantFile); root != nil {
 		p.file(&f, root)
 	} else if p.Err() == nil {
@@ -103,7 +103,7 @@ func (p *parser) file(f *File, root *yaml.Node) {
 		yamldoc.Required("issuers", `"issuers:" with a list of gateways`, list(p, &f.Issuers, maxEntries, p.issuer)),
 		yamldoc.Required("default", `"default: deny" or "default: allow"`, yamldoc.Choice(&p.Reader, &f.DefaultDeny, Verdict, true, false)),
 		yamldoc.Optional("imports", func(n *yaml.Node, field string) {
-			f.Imports = append([]overlay.Import{}, conf.ReadImports(&p.Reader, n, field)...) // not nil, which means that the key is missing
+			f.Imports = append([]core.Import{}, conf.ReadImports(&p.Reader, n, field)...) // not nil, which means that the key is missing
 		}),
 		yamldoc.Optional("acl", func(n *yaml.Node, field string) {
 			f.ACL, _ = p.Scalar(n, field, `"acl: |" and the rules in the next lines`)
@@ -173,7 +173,7 @@ func (p *parser) uniqueName(kind string, out *string) yamldoc.Key {
 }
 
 // issuer reads an item of "issuers": the name of a gateway, or a mapping with the name and the key.
-func (p *parser) issuer(n *yaml.Node, field string) (s overlay.Signer) {
+func (p *parser) issuer(n *yaml.Node, field string) (s core.Signer) {
 	if n.Kind != yaml.MappingNode {
 		p.name(&s.Gateway)(n, field)
 		return s
@@ -187,11 +187,11 @@ func (p *parser) issuer(n *yaml.Node, field string) (s overlay.Signer) {
 
 // site reads an item of "sites". Here and below, the parameter site is the field of that item. A pool without a name
 // gets the site's name.
-func (p *parser) site(n *yaml.Node, site string) (s overlay.DeclaredSite) {
+func (p *parser) site(n *yaml.Node, site string) (s core.DeclaredSite) {
 	p.Mapping(n, site, `"name:" with "gateways:" or "pools:"`,
 		p.uniqueName("site", &s.Name),
-		yamldoc.Optional("gateways", list(p, &s.Gateways, maxEntries, func(n *yaml.Node, field string) overlay.DeclaredGateway { return p.gateway(n, field, site) })),
-		yamldoc.Optional("pools", list(p, &s.Pools, maxEntries, func(n *yaml.Node, field string) overlay.DeclaredPool { return p.pool(n, field, site) })),
+		yamldoc.Optional("gateways", list(p, &s.Gateways, maxEntries, func(n *yaml.Node, field string) core.DeclaredGateway { return p.gateway(n, field, site) })),
+		yamldoc.Optional("pools", list(p, &s.Pools, maxEntries, func(n *yaml.Node, field string) core.DeclaredPool { return p.pool(n, field, site) })),
 	)
 	for i := range s.Pools {
 		if s.Pools[i].Name == "" {
@@ -201,7 +201,7 @@ func (p *parser) site(n *yaml.Node, site string) (s overlay.DeclaredSite) {
 	return s
 }
 
-func (p *parser) gateway(n *yaml.Node, field, site string) (g overlay.DeclaredGateway) {
+func (p *parser) gateway(n *yaml.Node, field, site string) (g core.DeclaredGateway) {
 	p.Mapping(n, field, `"name:" and "prefixes:"`,
 		p.uniqueName("gateway", &g.Name),
 		yamldoc.Optional("prefixes", list(p, &g.Prefixes, maxPrefixes, func(n *yaml.Node, field string) netip.Prefix { return p.grant(n, field, site) })),
@@ -220,7 +220,7 @@ func (p *parser) gateway(n *yaml.Node, field, site string) (g overlay.DeclaredGa
 	return g
 }
 
-func (p *parser) pool(n *yaml.Node, field, site string) (pool overlay.DeclaredPool) {
+func (p *parser) pool(n *yaml.Node, field, site string) (pool core.DeclaredPool) {
 	p.Mapping(n, field, `"prefix:" with the addresses of its members`,
 		yamldoc.Optional("name", p.name(&pool.Name)),
 		yamldoc.Optional("prefix", func(n *yaml.Node, field string) { pool.Prefix = p.grant(n, field, site) }),

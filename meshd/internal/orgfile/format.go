@@ -8,13 +8,13 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/planetmesh/planetmesh/internal/text/yamldoc"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // Format returns the text that Parse reads. Each issuer, import, gateway and pool has one line, for short diffs.
 // outside describes the settings that are in effect but cannot be set through an organisation file. Its lines become
 // comments at the top, where they stay out of the way of a script that appends a site.
-func Format(f overlay.OrganisationFile, outside []string) string {
+func Format(f core.OrganisationFile, outside []string) string {
 	var b strings.Builder
 	if f.Base != "" {
 		fmt.Fprintln(&b, BaseLine(f.Base))
@@ -55,7 +55,7 @@ func writeList[T any](b *strings.Builder, key string, entries []T, format func(T
 }
 
 // FormatImports returns the lines of the key imports.
-func FormatImports(imports []overlay.Import) string {
+func FormatImports(imports []core.Import) string {
 	if imports == nil {
 		return ""
 	}
@@ -92,12 +92,12 @@ func formatACL(acl string) string {
 	return "acl: " + strconv.Quote(acl) + "\n"
 }
 
-func formatGateway(g overlay.DeclaredGateway) string {
+func formatGateway(g core.DeclaredGateway) string {
 	return mapping(textPair("name", g.Name), listPair("prefixes", g.Prefixes),
 		flagPair("relay", g.Relay), flagPair("exit", g.Exit), listPair("domains", g.Domains))
 }
 
-func formatPool(p overlay.DeclaredPool) string {
+func formatPool(p core.DeclaredPool) string {
 	var prefix string
 	if p.Prefix.IsValid() {
 		prefix = p.Prefix.String()

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 const header = "organisation: uni\nissuers: [gw]\ndefault: deny\n"
@@ -16,19 +16,19 @@ const header = "organisation: uni\nissuers: [gw]\ndefault: deny\n"
 func TestExportedFileReadsBack(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 2))
 	for range 200 {
-		f := overlay.OrganisationFile{Document: overlay.Document{Organisation: "uni", Issuers: []overlay.Signer{{Gateway: "gw", Key: strings.Repeat("1", 32)}}}}
+		f := core.OrganisationFile{Document: core.Document{Organisation: "uni", Issuers: []core.Signer{{Gateway: "gw", Key: strings.Repeat("1", 32)}}}}
 		for n, name := range []string{"10", "null", "true", "1e3", "zurich"} {
 			lan := netip.MustParsePrefix(fmt.Sprintf("fd00:%d::/64", n+1))
-			site := overlay.DeclaredSite{Name: name}
+			site := core.DeclaredSite{Name: name}
 			if r.IntN(2) == 0 {
-				site.Gateways = []overlay.DeclaredGateway{{Name: name, Prefixes: []netip.Prefix{lan}, Exit: r.IntN(2) == 0}}
+				site.Gateways = []core.DeclaredGateway{{Name: name, Prefixes: []netip.Prefix{lan}, Exit: r.IntN(2) == 0}}
 			} else {
-				site.Pools = []overlay.DeclaredPool{{Name: name, Prefix: lan, Ephemeral: r.IntN(2) == 0}}
+				site.Pools = []core.DeclaredPool{{Name: name, Prefix: lan, Ephemeral: r.IntN(2) == 0}}
 			}
 			f.Sites = append(f.Sites, site)
 		}
 		f.Base = []string{"", "1767430800-3f6c1d0a"}[r.IntN(2)]
-		f.Imports = [][]overlay.Import{nil, {}, {{Domain: "a.test", From: "10"}}}[r.IntN(3)]
+		f.Imports = [][]core.Import{nil, {}, {{Domain: "a.test", From: "10"}}}[r.IntN(3)]
 		for range r.IntN(5) {
 			f.ACL += []string{"\n", " ", "\t", "\r\n", "# é", "deny from any to any", BaseLine("1-00000000")}[r.IntN(7)]
 		}
@@ -85,7 +85,7 @@ func FuzzParse(f *testing.F) {
 
 func TestBaseIsTheFirstLineAndTheSchemaFollows(t *testing.T) {
 	const base = "1798970400-5f0c2a91"
-	text := Format(overlay.OrganisationFile{Base: base}, nil)
+	text := Format(core.OrganisationFile{Base: base}, nil)
 	if !strings.HasPrefix(text, BaseLine(base)+"\n# yaml-language-server: ") {
 		t.Errorf("got:\n%s", text)
 	}

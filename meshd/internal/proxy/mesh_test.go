@@ -7,7 +7,7 @@ import (
 	socks "golang.org/x/net/proxy"
 
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 	"github.com/planetmesh/planetmesh/overlay/meshnet"
 	"github.com/planetmesh/planetmesh/overlay/overlaytest"
 )
@@ -15,16 +15,16 @@ import (
 // SOCKS client, proxy, mesh, exposed port, server.
 func TestProxyReachesTheMeshAndNothingElse(t *testing.T) {
 	network := overlaytest.NewNetwork(overlaytest.Options{})
-	open := func(i int, store overlay.Store, ticket string) *overlay.Mesh {
+	open := func(i int, store core.Store, ticket string) *core.Mesh {
 		host := network.Host(overlaytest.Underlay(i))
-		g := must(meshnet.Start(t.Context(), meshnet.Config{Ticket: ticket, Overlay: overlay.Config{Store: store, ListenPacket: host.ListenPacket, LocalAddrs: host.Addrs}}))
+		g := must(meshnet.Start(t.Context(), meshnet.Config{Ticket: ticket, Overlay: core.Config{Store: store, ListenPacket: host.ListenPacket, LocalAddrs: host.Addrs}}))
 		t.Cleanup(func() { _ = g.Close() })
 		return g.Mesh()
 	}
-	first := new(overlay.MemStore)
-	must(overlay.Init(first, overlay.InitRequest{Mesh: "test", Site: "office"}))
+	first := new(core.MemStore)
+	must(core.Init(first, core.InitRequest{Mesh: "test", Site: "office"}))
 	office := open(0, first, "")
-	laptop := open(1, new(overlay.MemStore), must(office.Ticket(overlay.TicketRequest{Site: "laptop"})).Text())
+	laptop := open(1, new(core.MemStore), must(office.Ticket(core.TicketRequest{Site: "laptop"})).Text())
 	echo := echoTCP(t)
 	start(t, office, conf.Proxies{Expose: []conf.Expose{{Protocol: "tcp", Port: 7, To: echo}}})
 	at, _ := startProxy(t, laptop)

@@ -9,7 +9,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // pacPath is where the proxy serves its proxy auto-configuration (PAC) file.
@@ -76,7 +76,7 @@ func (s *Set) servePAC(w http.ResponseWriter, r *http.Request) {
 
 // add puts all destinations of the mesh into t. It leaves out localhost and the names with a dot. With such a name,
 // a member could attract the requests for a host of the internet.
-func (t *pacTable) add(d overlay.Destinations) {
+func (t *pacTable) add(d core.Destinations) {
 	t.Domains = d.Domains
 	isUnsafe := func(name string) bool { return name == "localhost" || strings.Contains(name, ".") }
 	t.Names = slices.DeleteFunc(append(t.Names, d.Names...), isUnsafe)

@@ -10,11 +10,11 @@ import (
 	"testing"
 
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
-func (*fakeMesh) Destinations() overlay.Destinations {
-	return overlay.Destinations{
+func (*fakeMesh) Destinations() core.Destinations {
+	return core.Destinations{
 		Domains: []string{"planet.internal", "corp.example"}, Names: []string{"bank.example", "gw-zurich", "localhost", "zurich"},
 		Prefixes: []netip.Prefix{netip.MustParsePrefix("192.168.10.0/23"), netip.MustParsePrefix("2001:db8::/48")},
 	}

@@ -21,7 +21,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // dialTimeout bounds a connection attempt. It exceeds the time that a dial of the mesh waits for a gateway.
@@ -30,13 +30,13 @@ const dialTimeout = 30 * time.Second
 // dialFunc has the signature of net.Dialer.DialContext.
 type dialFunc = func(ctx context.Context, network, address string) (net.Conn, error)
 
-// Mesh is the part of overlay.Mesh that the proxies use.
+// Mesh is the part of core.Mesh that the proxies use.
 type Mesh interface {
 	DialContext(ctx context.Context, network, address string) (net.Conn, error)
 	Listen(network, address string) (net.Listener, error)
 	ListenPacket(network, address string) (net.PacketConn, error)
 	Addrs() []netip.Addr
-	Destinations() overlay.Destinations
+	Destinations() core.Destinations
 	ProxyLAN(prefixes []netip.Prefix, dial func(ctx context.Context, network, address string) (net.Conn, error)) (stop func(), err error)
 }
 
@@ -53,7 +53,7 @@ func (e *Error) Unwrap() error { return e.Err }
 type Set struct {
 	log          *slog.Logger
 	auth         conf.ProxyAuth
-	destinations func() overlay.Destinations
+	destinations func() core.Destinations
 	stop         context.CancelFunc
 	running      sync.WaitGroup
 }

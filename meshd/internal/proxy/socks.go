@@ -13,7 +13,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/system/netcopy"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // SOCKS version 5 (RFC 1928), with the command CONNECT, and with a password (RFC 1929) or no authentication.
@@ -52,7 +52,7 @@ func socksConnect(ctx context.Context, r *bufio.Reader, w io.Writer, auth conf.P
 	switch {
 	case err == nil:
 		socksReply(w, replySucceeded)
-	case errors.Is(err, overlay.ErrDenied):
+	case errors.Is(err, core.ErrDenied):
 		socksReply(w, replyNotAllowed)
 	case netcopy.IsRefused(err):
 		socksReply(w, replyRefused)

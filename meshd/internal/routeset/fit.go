@@ -5,7 +5,7 @@ import (
 	"net/netip"
 	"slices"
 
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // Constraints are the facts about a gateway that decide whether a route set fits, that is, may take effect:
@@ -73,7 +73,7 @@ func (a Constraints) firstConflict(sets []Set) (int, error) {
 func (a Constraints) checkAnnounce(s Set) error {
 	for _, p := range s.Announce {
 		if !covered(p, a.Granted) {
-			return &overlay.GrantError{Prefix: p, Granted: a.Granted}
+			return &core.GrantError{Prefix: p, Granted: a.Granted}
 		}
 		if err := a.checkAttached(p); err != nil {
 			return err
@@ -89,12 +89,12 @@ func (a Constraints) checkAnnounce(s Set) error {
 
 // checkLAN checks one LAN route. announced has the prefixes of the configuration and of all sets. before has the earlier
 // sets, which must not route the same prefix through another next hop.
-func (a Constraints) checkLAN(r overlay.LANRoute, announced []netip.Prefix, before []Set) error {
+func (a Constraints) checkLAN(r core.LANRoute, announced []netip.Prefix, before []Set) error {
 	if a.NoLAN != "" {
 		return fmt.Errorf("lan %v via %v: %s", r.Prefix, r.Via, a.NoLAN)
 	}
 	if !covered(r.Prefix, a.Granted) {
-		return &overlay.GrantError{Prefix: r.Prefix, Granted: a.Granted}
+		return &core.GrantError{Prefix: r.Prefix, Granted: a.Granted}
 	}
 	if err := a.checkAttached(r.Prefix); err != nil {
 		return err
@@ -126,7 +126,7 @@ func (a Constraints) checkAttached(p netip.Prefix) error {
 }
 
 // Merge returns routes plus the prefixes that the sets announce. It leaves out a prefix that another route covers.
-func Merge(routes []overlay.Route, sets []Set) []overlay.Route {
+func Merge(routes []core.Route, sets []Set) []core.Route {
 	var more []netip.Prefix
 	for _, s := range sets {
 		more = append(more, s.Announce...)
@@ -135,8 +135,8 @@ func Merge(routes []overlay.Route, sets []Set) []overlay.Route {
 	slices.SortStableFunc(more, func(a, b netip.Prefix) int { return a.Bits() - b.Bits() })
 	out := slices.Clone(routes)
 	for _, p := range more {
-		if !slices.ContainsFunc(out, func(r overlay.Route) bool { return covers(r.Prefix, p) }) {
-			out = append(out, overlay.Route{Prefix: p, Priority: priority(p, routes, LAN(sets))})
+		if !slices.ContainsFunc(out, func(r core.Route) bool { return covers(r.Prefix, p) }) {
+			out = append(out, core.Route{Prefix: p, Priority: priority(p, routes, LAN(sets))})
 		}
 	}
 	return out
@@ -149,9 +149,9 @@ func Merge(routes []overlay.Route, sets []Set) []overlay.Route {
 // only one gateway, and WireGuard at the other sites accepts packets from a prefix only from the active gateway.
 // So if p overlaps a LAN route, p gets the priority of the announced route that contains the LAN route's next hop.
 // Any other prefix gets the lowest value among routes.
-func priority(p netip.Prefix, routes []overlay.Route, lan []overlay.LANRoute) uint16 {
+func priority(p netip.Prefix, routes []core.Route, lan []core.LANRoute) uint16 {
 	for _, l := range lan {
-		at := slices.IndexFunc(routes, func(r overlay.Route) bool { return r.Prefix.Contains(l.Via) })
+		at := slices.IndexFunc(routes, func(r core.Route) bool { return r.Prefix.Contains(l.Via) })
 		if at >= 0 && p.Overlaps(l.Prefix) {
 			return routes[at].Priority
 		}
@@ -159,12 +159,12 @@ func priority(p netip.Prefix, routes []overlay.Route, lan []overlay.LANRoute) ui
 	if len(routes) == 0 {
 		return 0 // the default priority
 	}
-	return slices.MinFunc(routes, func(a, b overlay.Route) int { return int(a.Priority) - int(b.Priority) }).Priority
+	return slices.MinFunc(routes, func(a, b core.Route) int { return int(a.Priority) - int(b.Priority) }).Priority
 }
 
 // LAN returns the routes of all sets, each prefix once.
-func LAN(sets []Set) []overlay.LANRoute {
-	var out []overlay.LANRoute
+func LAN(sets []Set) []core.LANRoute {
+	var out []core.LANRoute
 	for _, s := range sets {
 		for _, r := range s.LAN {
 			if !slices.Contains(out, r) {

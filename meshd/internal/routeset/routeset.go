@@ -22,7 +22,7 @@ import (
 	"strings"
 
 	"github.com/planetmesh/planetmesh/internal/diagnostics/inputerr"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // Set is a route set.
@@ -33,7 +33,7 @@ type Set struct {
 	// Announce are the prefixes to announce, in ascending order. They do not overlap.
 	Announce []netip.Prefix `json:"announce"`
 	// LAN are routes through hosts of the LANs, ascending by prefix.
-	LAN []overlay.LANRoute `json:"lan"`
+	LAN []core.LANRoute `json:"lan"`
 }
 
 // Equal reports whether two sets have the same name, prefixes and routes.
@@ -135,7 +135,7 @@ func (c content) toSet(name string) (Set, []string) {
 	case n > MaxAnnounce || m > MaxLAN:
 		return Set{}, []string{fmt.Sprintf("%d prefixes to announce and %d routes; want at most %d and %d", n, m, MaxAnnounce, MaxLAN)}
 	}
-	s := Set{Name: name, Announce: []netip.Prefix{}, LAN: []overlay.LANRoute{}}
+	s := Set{Name: name, Announce: []netip.Prefix{}, LAN: []core.LANRoute{}}
 	for i, word := range c.Announce {
 		p, err := parsePrefix(word)
 		if err != nil {
@@ -160,13 +160,13 @@ func (c content) toSet(name string) (Set, []string) {
 			fault("lan[%d]: %v: %v", i, p, err)
 			continue
 		}
-		if slices.ContainsFunc(s.LAN, func(r overlay.LANRoute) bool { return r.Prefix == p }) {
+		if slices.ContainsFunc(s.LAN, func(r core.LANRoute) bool { return r.Prefix == p }) {
 			fault("lan[%d]: %v appears twice", i, p)
 		}
-		s.LAN = append(s.LAN, overlay.LANRoute{Prefix: p, Via: via})
+		s.LAN = append(s.LAN, core.LANRoute{Prefix: p, Via: via})
 	}
 	slices.SortFunc(s.Announce, netip.Prefix.Compare)
-	slices.SortFunc(s.LAN, func(a, b overlay.LANRoute) int { return a.Prefix.Compare(b.Prefix) })
+	slices.SortFunc(s.LAN, func(a, b core.LANRoute) int { return a.Prefix.Compare(b.Prefix) })
 	return s, faults
 }
 

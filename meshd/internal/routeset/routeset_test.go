@@ -12,10 +12,10 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"github.com/google/go-cmp/cmp/cmpopts"
 
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
-var byValue = cmpopts.EquateComparable(netip.Prefix{}, netip.Addr{}, overlay.LANRoute{})
+var byValue = cmpopts.EquateComparable(netip.Prefix{}, netip.Addr{}, core.LANRoute{})
 
 func prefixes(texts ...string) []netip.Prefix {
 	out := []netip.Prefix{}
@@ -26,11 +26,11 @@ func prefixes(texts ...string) []netip.Prefix {
 }
 
 // lan reads "PREFIX VIA" lines.
-func lan(lines ...string) []overlay.LANRoute {
-	out := []overlay.LANRoute{}
+func lan(lines ...string) []core.LANRoute {
+	out := []core.LANRoute{}
 	for _, line := range lines {
 		p, via, _ := strings.Cut(line, " ")
-		out = append(out, overlay.LANRoute{Prefix: netip.MustParsePrefix(p), Via: netip.MustParseAddr(via)})
+		out = append(out, core.LANRoute{Prefix: netip.MustParsePrefix(p), Via: netip.MustParseAddr(via)})
 	}
 	return out
 }
@@ -182,7 +182,7 @@ func TestSetsAreBoundedTogether(t *testing.T) {
 	for i := range 5 {
 		s := Set{Name: fmt.Sprint("s", i)}
 		for j := range MaxLAN {
-			s.LAN = append(s.LAN, overlay.LANRoute{Prefix: netip.PrefixFrom(netip.AddrFrom4([4]byte{10, byte(130 + i), byte(j), 0}), 24), Via: netip.MustParseAddr("192.168.10.7")})
+			s.LAN = append(s.LAN, core.LANRoute{Prefix: netip.PrefixFrom(netip.AddrFrom4([4]byte{10, byte(130 + i), byte(j), 0}), 24), Via: netip.MustParseAddr("192.168.10.7")})
 		}
 		sets = append(sets, s)
 	}
@@ -195,7 +195,7 @@ func TestMergeAnnouncesNothingTwice(t *testing.T) {
 	sets := []Set{
 		{Announce: prefixes("10.128.1.0/24", "10.129.0.0/24")}, {Announce: prefixes("10.128.0.0/16", "10.130.0.0/16")}, {Announce: prefixes("10.130.0.0/16")},
 	}
-	before := []overlay.Route{{Prefix: netip.MustParsePrefix("10.129.0.0/16"), Priority: 7}}
+	before := []core.Route{{Prefix: netip.MustParsePrefix("10.129.0.0/16"), Priority: 7}}
 	var got []string
 	for _, r := range Merge(before, sets) {
 		got = append(got, fmt.Sprint(r.Prefix, " ", r.Priority))
@@ -209,15 +209,15 @@ func TestMergeAnnouncesNothingTwice(t *testing.T) {
 }
 
 func TestPrefixBehindALANHasThePriorityOfThatLAN(t *testing.T) {
-	lans := []overlay.Route{{Prefix: netip.MustParsePrefix("192.168.10.0/24"), Priority: 10}, {Prefix: netip.MustParsePrefix("192.168.11.0/24"), Priority: 20}}
-	pods := Set{Announce: prefixes("10.128.0.0/18"), LAN: []overlay.LANRoute{{Prefix: netip.MustParsePrefix("10.128.1.0/24"), Via: netip.MustParseAddr("192.168.11.7")}}}
+	lans := []core.Route{{Prefix: netip.MustParsePrefix("192.168.10.0/24"), Priority: 10}, {Prefix: netip.MustParsePrefix("192.168.11.0/24"), Priority: 20}}
+	pods := Set{Announce: prefixes("10.128.0.0/18"), LAN: []core.LANRoute{{Prefix: netip.MustParsePrefix("10.128.1.0/24"), Via: netip.MustParseAddr("192.168.11.7")}}}
 	if got := Merge(lans, []Set{pods}); len(got) != 3 || got[2].Priority != 20 {
 		t.Errorf("got %v, want the pods with priority 20", got)
 	}
 }
 
 func TestStoreKeepsSets(t *testing.T) {
-	store := new(overlay.MemStore)
+	store := new(core.MemStore)
 	if got, err := Load(store); err != nil || len(got) != 0 {
 		t.Errorf("nothing stored: %v, %v", got, err)
 	}
@@ -246,7 +246,7 @@ func TestStoreKeepsSets(t *testing.T) {
 		if err := store.Save(File, []byte(damaged)); err != nil {
 			t.Fatal(err)
 		}
-		if got, err := Load(store); !errors.Is(err, overlay.ErrStateCorrupt) {
+		if got, err := Load(store); !errors.Is(err, core.ErrStateCorrupt) {
 			t.Errorf("%q: %v, %v, want ErrStateCorrupt", damaged, got, err)
 		}
 	}

@@ -8,7 +8,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // File is the name of the state file with all sets.
@@ -23,8 +23,8 @@ type stored struct {
 const storedVersion = 1
 
 // Load reads the sets that Save stored, in the order of their names. Without a file, there are no sets.
-// The error for a file with invalid content wraps overlay.ErrStateCorrupt.
-func Load(store overlay.Store) ([]Set, error) {
+// The error for a file with invalid content wraps core.ErrStateCorrupt.
+func Load(store core.Store) ([]Set, error) {
 	b, err := store.Load(File)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
@@ -34,7 +34,7 @@ func Load(store overlay.Store) ([]Set, error) {
 	}
 	sets, err := decode(b)
 	if err != nil {
-		return nil, fmt.Errorf("%s: %w: %w", File, err, overlay.ErrStateCorrupt)
+		return nil, fmt.Errorf("%s: %w: %w", File, err, core.ErrStateCorrupt)
 	}
 	return sets, nil
 }
@@ -73,7 +73,7 @@ func contentOf(s Set) map[string]any {
 }
 
 // Save stores all sets. They are on disk when Save returns.
-func Save(store overlay.Store, sets []Set) error {
+func Save(store core.Store, sets []Set) error {
 	sorted := slices.SortedFunc(slices.Values(sets), byName)
 	b, err := json.MarshalIndent(stored{storedVersion, sorted}, "", "  ")
 	if err != nil {

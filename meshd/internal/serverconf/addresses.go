@@ -7,7 +7,7 @@ import (
 	"net/netip"
 	"slices"
 
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // The options "server", "server-ipv6" and "keepalive" are shorthands, which this file expands as OpenVPN's helper.c does.
@@ -226,7 +226,7 @@ func (r *reader) readRoutes() {
 	for _, o := range r.all("route-ipv6") { // a route through a TUN interface has no gateway (add_route_ipv6)
 		prefix, err := parseNetwork6(o.Args[0])
 		if r.check(o, err) {
-			route := overlay.TunnelRoute{Prefix: prefix.Masked(), Metric: r.number(o, 2, metric, 0, maxNumber)}
+			route := core.TunnelRoute{Prefix: prefix.Masked(), Metric: r.number(o, 2, metric, 0, maxNumber)}
 			s.Interface.Routes = append(s.Interface.Routes, route)
 		}
 	}
@@ -236,7 +236,7 @@ func (r *reader) readRoutes() {
 // It skips, with a warning, a route that OpenVPN cannot add either.
 func (r *reader) readRoute4(o Option, gateway netip.Addr, metric int) {
 	s := r.server
-	route := overlay.TunnelRoute{Via: gateway, Metric: metric}
+	route := core.TunnelRoute{Via: gateway, Metric: metric}
 	var err error
 	route.Prefix, err = parseNetwork(o.Args[0], o.arg(1))
 	hasGateway := !slices.Contains([]string{"", "default", "vpn_gateway"}, o.arg(2))

@@ -30,7 +30,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/diagnostics/inputerr"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
 
@@ -76,7 +76,7 @@ type Server struct {
 
 	Device    string // DynamicDevice, or a name
 	MTU       int
-	Interface overlay.HostTunnel
+	Interface core.HostTunnel
 	MSSFix    openvpn.MSSFix
 	Framing   openvpn.Framing // the packet header that comp-lzo or compress adds
 	Fragment  int             // the size of the option fragment in bytes; 0 means no fragmentation

@@ -5,17 +5,17 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 func TestStateFollowsWhatWasObserved(t *testing.T) {
-	type self = overlay.SelfStatus
+	type self = core.SelfStatus
 	sites := []string{"a", "b", "c"}
 	lans := []netip.Prefix{netip.MustParsePrefix("10.1.0.0/24"), netip.MustParsePrefix("fd01::/64")}
 	servers := func(states ...string) self {
 		s := self{Domains: []string{"corp.example"}}
 		for _, state := range states {
-			s.DNSServers = append(s.DNSServers, overlay.DNSServerStatus{Zone: "corp.example", State: state})
+			s.DNSServers = append(s.DNSServers, core.DNSServerStatus{Zone: "corp.example", State: state})
 		}
 		return s
 	}
@@ -41,7 +41,7 @@ func TestStateFollowsWhatWasObserved(t *testing.T) {
 		{"failed servers", servers("down", "refusing"), "", []State{Unavailable}},
 	} {
 		var got []State
-		for _, service := range Of(overlay.Status{Self: tt.self, Findings: []overlay.Finding{{Check: tt.warning}, {Check: "exit", Note: true}}}) {
+		for _, service := range Of(core.Status{Self: tt.self, Findings: []core.Finding{{Check: tt.warning}, {Check: "exit", Note: true}}}) {
 			got = append(got, service.State)
 		}
 		if !slices.Equal(got, tt.want) {

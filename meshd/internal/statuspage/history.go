@@ -5,7 +5,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 const (
@@ -57,17 +57,17 @@ type history struct {
 	total   series
 	peers   map[string]*peerSeries // by ID
 	failed  map[[2]string]bool     // the peers that went down since the last sample, by {gateway name, site name}
-	events  []overlay.Event        // oldest first
+	events  []core.Event           // oldest first
 }
 
 // record keeps an event, and drops the oldest event beyond maxEvents. record also notes a peer that goes down, so that the
 // next sample shows an outage that is shorter than sampleInterval.
-func (h *history) record(e overlay.Event) {
+func (h *history) record(e core.Event) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.events = append(h.events[max(0, len(h.events)+1-maxEvents):], e)
 	// h.failed is nil until the first call of sample begins the first interval.
-	if e.Kind == overlay.EventPeerDown && h.failed != nil {
+	if e.Kind == core.EventPeerDown && h.failed != nil {
 		h.failed[[2]string{e.Gateway, e.Site}] = true
 	}
 }
@@ -75,7 +75,7 @@ func (h *history) record(e overlay.Event) {
 // sample ends the current interval. It adds a sample for each member and a sample for their total, and forgets the peers
 // that are not members. In the total, the RTT and the loss are means, and the other values are sums.
 // The first call only reads the counters, because no peer is up that soon after the start.
-func (h *history) sample(s overlay.Status) {
+func (h *history) sample(s core.Status) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	first := h.sampled.IsZero()
@@ -96,7 +96,7 @@ func (h *history) sample(s overlay.Status) {
 			Time: total.Time, Peers: 1, RTT: -1, Loss: -1,
 			Rx: bitRate(past.rx, p.RxBytes, seconds), Tx: bitRate(past.tx, p.TxBytes, seconds),
 		}
-		if p.State == overlay.PeerUp {
+		if p.State == core.PeerUp {
 			next.RTT = float32(p.RTT.Seconds() * 1000)
 			next.Loss = float32(p.Loss * 100)
 			total.RTT += next.RTT
@@ -152,7 +152,7 @@ func (h *history) samples(peer string) []sample {
 }
 
 // recentEvents returns the events, newest first.
-func (h *history) recentEvents() []overlay.Event {
+func (h *history) recentEvents() []core.Event {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	out := slices.Clone(h.events)

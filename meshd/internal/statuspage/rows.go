@@ -11,7 +11,7 @@ import (
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/time/rate"
 
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // A peer's row of the matrix has one cell of about 90 bytes for each gateway, so a whole matrix grows with the square
@@ -43,10 +43,10 @@ type cell struct {
 }
 
 // newCell converts a cell that a peer has reported, and clamps the RTT and the loss to valid ranges.
-func newCell(c overlay.MatrixCell) cell {
+func newCell(c core.MatrixCell) cell {
 	switch c.State {
-	case overlay.CellUp: // only this state has measurements; see below
-	case overlay.CellDown:
+	case core.CellUp: // only this state has measurements; see below
+	case core.CellDown:
 		return cell{state: cellDown}
 	default:
 		return cell{state: cellUnknown}
@@ -64,12 +64,12 @@ func newCell(c overlay.MatrixCell) cell {
 // row is the last answer of a peer: its paths to the other gateways. A stored row is never modified.
 type row struct {
 	requested time.Time
-	cells     map[overlay.GatewayID]cell // empty if the peer did not answer
+	cells     map[core.GatewayID]cell // empty if the peer did not answer
 }
 
 // rowRequest names the peers whose rows a page shows.
 type rowRequest struct {
-	peers    []overlay.GatewayID
+	peers    []core.GatewayID
 	meshSize int // the number of peers, which estimates the cells of one row
 }
 
@@ -82,13 +82,13 @@ type rowCache struct {
 	requests chan rowRequest
 
 	mu   sync.Mutex // guards rows
-	rows map[overlay.GatewayID]row
+	rows map[core.GatewayID]row
 }
 
 func newRowCache(mesh Mesh) *rowCache {
 	return &rowCache{
 		mesh: mesh, limiter: rate.NewLimiter(cellsPerSecond, burstCells),
-		requests: make(chan rowRequest, 1), rows: make(map[overlay.GatewayID]row),
+		requests: make(chan rowRequest, 1), rows: make(map[core.GatewayID]row),
 	}
 }
 
@@ -102,7 +102,7 @@ func (c *rowCache) request(r rowRequest) {
 }
 
 // get returns the cached row of a peer, or the zero row.
-func (c *rowCache) get(peer overlay.GatewayID) row {
+func (c *rowCache) get(peer core.GatewayID) row {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.rows[peer]
@@ -118,7 +118,7 @@ func (c *rowCache) run(ctx context.Context) {
 			c.refresh(ctx, r)
 		case <-tick.C:
 			c.mu.Lock()
-			maps.DeleteFunc(c.rows, func(_ overlay.GatewayID, r row) bool { return time.Since(r.requested) > maxRowAge })
+			maps.DeleteFunc(c.rows, func(_ core.GatewayID, r row) bool { return time.Since(r.requested) > maxRowAge })
 			c.mu.Unlock()
 		case <-ctx.Done():
 			return
@@ -129,7 +129,7 @@ func (c *rowCache) run(ctx context.Context) {
 // refresh fetches the requested rows, oldest first, and waits for the answers. It stops at the first row that is
 // younger than minRowAge, or when the rate limit is reached.
 func (c *rowCache) refresh(ctx context.Context, r rowRequest) {
-	slices.SortStableFunc(r.peers, func(a, b overlay.GatewayID) int { return c.get(a).requested.Compare(c.get(b).requested) })
+	slices.SortStableFunc(r.peers, func(a, b core.GatewayID) int { return c.get(a).requested.Compare(c.get(b).requested) })
 	var g errgroup.Group
 	g.SetLimit(maxRequests)
 	// The limiter never grants more than its burst at once, so a higher cost would block all requests in a large mesh.
@@ -149,10 +149,10 @@ func (c *rowCache) refresh(ctx context.Context, r rowRequest) {
 
 // fetch asks a peer for its row, and stores the answer. If the peer does not answer, fetch stores an empty row, so that
 // the page shows no outdated paths and the other peers get their turn.
-func (c *rowCache) fetch(ctx context.Context, peer overlay.GatewayID) {
+func (c *rowCache) fetch(ctx context.Context, peer core.GatewayID) {
 	requested := time.Now()
 	answer, _ := c.mesh.MatrixRow(ctx, peer) // without an answer the row is unknown
-	cells := make(map[overlay.GatewayID]cell, len(answer))
+	cells := make(map[core.GatewayID]cell, len(answer))
 	for to, reported := range answer {
 		cells[to] = newCell(reported)
 	}

@@ -18,7 +18,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 //go:embed assets
@@ -32,11 +32,11 @@ var files = map[string]struct{ name, contentType string }{
 	"/icon.svg": {"icon.svg", "image/svg+xml"},
 }
 
-// Mesh is the part of overlay.Mesh that the page reads.
+// Mesh is the part of core.Mesh that the page reads.
 type Mesh interface {
-	Status() overlay.Status
-	MatrixRow(context.Context, overlay.GatewayID) (map[overlay.GatewayID]overlay.MatrixCell, error)
-	Watch(context.Context) <-chan overlay.Event
+	Status() core.Status
+	MatrixRow(context.Context, core.GatewayID) (map[core.GatewayID]core.MatrixCell, error)
+	Watch(context.Context) <-chan core.Event
 }
 
 // Page is the http.Handler of the status page. The history and the peers' rows of the matrix are updated only by Run.

@@ -17,21 +17,21 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // fakeMesh has the gateway gw-0000, and peers from gw-0001 on. Each of them reports a path to gw-0000.
 type fakeMesh struct {
-	events chan overlay.Event
+	events chan core.Event
 
 	mu       sync.Mutex // guards all below
-	status   overlay.Status
-	reported overlay.MatrixCell
+	status   core.Status
+	reported core.MatrixCell
 	requests int // for rows
 	reads    int // of the whole status
 }
 
-func idOf(i int) overlay.GatewayID { return overlay.GatewayID{1, byte(i >> 8), byte(i)} }
+func idOf(i int) core.GatewayID { return core.GatewayID{1, byte(i >> 8), byte(i)} }
 
 func (m *fakeMesh) change(f func()) {
 	m.mu.Lock()
@@ -39,30 +39,30 @@ func (m *fakeMesh) change(f func()) {
 	f()
 }
 
-func (m *fakeMesh) Status() (s overlay.Status) {
+func (m *fakeMesh) Status() (s core.Status) {
 	m.change(func() { s, s.Peers = m.status, slices.Clone(m.status.Peers) })
 	s.Time = time.Now()
 	return s
 }
 
-func (m *fakeMesh) MatrixRow(context.Context, overlay.GatewayID) (row map[overlay.GatewayID]overlay.MatrixCell, _ error) {
-	m.change(func() { m.requests, row = m.requests+1, map[overlay.GatewayID]overlay.MatrixCell{idOf(0): m.reported} })
+func (m *fakeMesh) MatrixRow(context.Context, core.GatewayID) (row map[core.GatewayID]core.MatrixCell, _ error) {
+	m.change(func() { m.requests, row = m.requests+1, map[core.GatewayID]core.MatrixCell{idOf(0): m.reported} })
 	return row, nil
 }
 
-func (m *fakeMesh) Watch(ctx context.Context) <-chan overlay.Event {
+func (m *fakeMesh) Watch(ctx context.Context) <-chan core.Event {
 	context.AfterFunc(ctx, func() { close(m.events) })
 	return m.events
 }
 
 // newPage runs a page in a synctest bubble.
 func newPage(t *testing.T, peers int) (*Page, *fakeMesh) {
-	m := &fakeMesh{events: make(chan overlay.Event), reported: overlay.MatrixCell{State: overlay.CellUp, RTT: 7 * time.Millisecond, Loss: new(0.02)}}
-	m.status.Self = overlay.SelfStatus{Gateway: "gw-0000", Site: "s0000", ID: idOf(0).String()}
+	m := &fakeMesh{events: make(chan core.Event), reported: core.MatrixCell{State: core.CellUp, RTT: 7 * time.Millisecond, Loss: new(0.02)}}
+	m.status.Self = core.SelfStatus{Gateway: "gw-0000", Site: "s0000", ID: idOf(0).String()}
 	for i := 1; i <= peers; i++ {
-		p := overlay.PeerStatus{Gateway: fmt.Sprintf("gw-%04d", i), Site: fmt.Sprintf("s%04d", i), ID: idOf(i).String(), State: overlay.PeerUp, RTT: time.Duration(i) * time.Millisecond}
+		p := core.PeerStatus{Gateway: fmt.Sprintf("gw-%04d", i), Site: fmt.Sprintf("s%04d", i), ID: idOf(i).String(), State: core.PeerUp, RTT: time.Duration(i) * time.Millisecond}
 		lan := netip.PrefixFrom(netip.AddrFrom4([4]byte{10, byte(i >> 8), byte(i), 0}), 24)
-		m.status.Peers, m.status.Routes = append(m.status.Peers, p), append(m.status.Routes, overlay.RouteStatus{Prefix: lan, Gateway: p.Gateway, Site: p.Site})
+		m.status.Peers, m.status.Routes = append(m.status.Peers, p), append(m.status.Routes, core.RouteStatus{Prefix: lan, Gateway: p.Gateway, Site: p.Site})
 	}
 	p := New(m, func() ctl.Status {
 		m.change(func() { m.reads++ })
@@ -103,7 +103,7 @@ func statesOf(v view) (out string) {
 func TestMatrixComesFromTheStatusAndFromPeersThatAreUp(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, m := newPage(t, 3)
-		m.change(func() { m.status.Peers[1].Relayed, m.status.Peers[2].State = true, overlay.PeerUnreachable })
+		m.change(func() { m.status.Peers[1].Relayed, m.status.Peers[2].State = true, core.PeerUnreachable })
 		if got, want := statesOf(mustView(t, p, "")), "surd ?s?? ??s? ???s "; got != want {
 			t.Errorf("first view: got %s, want %s", got, want)
 		}
@@ -114,7 +114,7 @@ func TestMatrixComesFromTheStatusAndFromPeersThatAreUp(t *testing.T) {
 		if r := v.Matrix[1]; r.RTT[0] != 7000 || r.Loss[0] != 20 || v.Matrix[0].RTT[2] != 2000 {
 			t.Errorf("values: %+v", v.Matrix)
 		}
-		m.change(func() { m.status.Peers[0].State = overlay.PeerUnreachable })
+		m.change(func() { m.status.Peers[0].State = core.PeerUnreachable })
 		pass(2 * time.Second)
 		if got, want := statesOf(mustView(t, p, "")), "sdrd ?s?? u?s? ???s "; got != want {
 			t.Errorf("after a peer went down: got %s, want %s", got, want)
@@ -124,14 +124,14 @@ func TestMatrixComesFromTheStatusAndFromPeersThatAreUp(t *testing.T) {
 
 func TestValuesOfPeersAreBroughtIntoRange(t *testing.T) {
 	for _, c := range []struct {
-		reported overlay.MatrixCell
+		reported core.MatrixCell
 		want     cell
 	}{
-		{overlay.MatrixCell{State: "<b>", RTT: time.Second}, cell{state: cellUnknown}},
-		{overlay.MatrixCell{State: overlay.CellSelf}, cell{state: cellUnknown}},
-		{overlay.MatrixCell{State: overlay.CellUp, RTT: -1e9, Loss: new(-1.0)}, cell{cellDirect, 0, 0}},
-		{overlay.MatrixCell{State: overlay.CellUp, RTT: math.MaxInt64, Loss: new(1e300)}, cell{cellDirect, 1000, 60e6}},
-		{overlay.MatrixCell{State: overlay.CellUp, RTT: time.Millisecond, Relayed: true}, cell{cellRelayed, -1, 1000}}, // before 0.3.0
+		{core.MatrixCell{State: "<b>", RTT: time.Second}, cell{state: cellUnknown}},
+		{core.MatrixCell{State: core.CellSelf}, cell{state: cellUnknown}},
+		{core.MatrixCell{State: core.CellUp, RTT: -1e9, Loss: new(-1.0)}, cell{cellDirect, 0, 0}},
+		{core.MatrixCell{State: core.CellUp, RTT: math.MaxInt64, Loss: new(1e300)}, cell{cellDirect, 1000, 60e6}},
+		{core.MatrixCell{State: core.CellUp, RTT: time.Millisecond, Relayed: true}, cell{cellRelayed, -1, 1000}}, // before 0.3.0
 	} {
 		if got := newCell(c.reported); got != c.want {
 			t.Errorf("%+v: got %+v, want %+v", c.reported, got, c.want)
@@ -190,7 +190,7 @@ func TestLargeMeshShowsWhatIsDownAndTheFilterFindsTheRest(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, m := newPage(t, 400)
 		m.change(func() {
-			m.status.Peers[399].State, m.status.Peers[0].State = overlay.PeerUnreachable, overlay.PeerRevoked
+			m.status.Peers[399].State, m.status.Peers[0].State = core.PeerUnreachable, core.PeerRevoked
 		})
 		v := p.view("", "")
 		if want := (counts{Peers: 399, Up: 398, Sites: 400, Routes: 400, MatchingPeers: 400, MatchingRoutes: 400}); v.Counts != want {
@@ -224,8 +224,8 @@ func TestHistoryKeepsAnHourAndShowsShortOutages(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, m := newPage(t, 3)
 		pass(90 * time.Minute)
-		m.change(func() { m.status.Peers[0].RxBytes, m.status.Peers[2].State = 15000, overlay.PeerUnreachable })
-		m.events <- overlay.Event{Kind: overlay.EventPeerDown, Gateway: "gw-0002", Site: "s0002"} // and up again before the sample
+		m.change(func() { m.status.Peers[0].RxBytes, m.status.Peers[2].State = 15000, core.PeerUnreachable })
+		m.events <- core.Event{Kind: core.EventPeerDown, Gateway: "gw-0002", Site: "s0002"} // and up again before the sample
 		pass(sampleInterval)
 		now, all := time.Now().Unix(), mustView(t, p, "").History
 		if want := (sample{Time: now, Up: 1, Peers: 3, RTT: 1.5, Rx: 8000}); len(all) != maxSamples || all[len(all)-1] != want || all[0].Time != now-3600+15 {
@@ -235,9 +235,9 @@ func TestHistoryKeepsAnHourAndShowsShortOutages(t *testing.T) {
 			t.Errorf("the peer that is down: %+v", one[len(one)-1])
 		}
 
-		m.change(func() { m.status.Peers[0].RxBytes, m.status.Peers[2].State = 10, overlay.PeerLeft })
+		m.change(func() { m.status.Peers[0].RxBytes, m.status.Peers[2].State = 10, core.PeerLeft })
 		for i := range 2 * maxEvents {
-			m.events <- overlay.Event{Text: fmt.Sprint(i)}
+			m.events <- core.Event{Text: fmt.Sprint(i)}
 		}
 		pass(sampleInterval)
 		v := mustView(t, p, "")
@@ -272,8 +272,8 @@ func TestFilesAreServedAndNeedNothingFromOutside(t *testing.T) {
 }
 
 func TestPageShowsTheWarningsOfOtherGateways(t *testing.T) {
-	found := []overlay.GatewayFindings{
-		{Gateway: "gw-a", Findings: []overlay.Finding{{Check: "rp-filter", Cause: "strict"}, {Check: "nat", Note: true}}},
+	found := []core.GatewayFindings{
+		{Gateway: "gw-a", Findings: []core.Finding{{Check: "rp-filter", Cause: "strict"}, {Check: "nat", Note: true}}},
 		{Gateway: "gw-b", Unknown: "timeout"},
 	}
 	p := New(new(fakeMesh), func() ctl.Status { return ctl.Status{PeerFindings: found} })

@@ -11,7 +11,7 @@ import (
 	"github.com/planetmesh/planetmesh/meshd/internal/attach"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
 	"github.com/planetmesh/planetmesh/meshd/internal/services"
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // A view has at most this many gateways and routes. The viewer uses the filter to see the others.
@@ -25,7 +25,7 @@ type view struct {
 	Time     time.Time          `json:"time"`
 	Refresh  int64              `json:"refreshMillis"`
 	Mesh     string             `json:"mesh"`
-	Self     overlay.SelfStatus `json:"self"`
+	Self     core.SelfStatus    `json:"self"`
 	Counts   counts             `json:"counts"`
 	Warnings []string           `json:"warnings,omitempty"`
 	Services []services.Service `json:"services,omitempty"`
@@ -33,13 +33,13 @@ type view struct {
 	Gateways []gateway   `json:"gateways"` // this gateway and the selected peers, sorted by site and name
 	Matrix   []matrixRow `json:"matrix"`   // rows and columns are in the order of Gateways
 
-	Routes      []route                  `json:"routes,omitempty"`
-	Conflicts   []overlay.ConflictStatus `json:"conflicts,omitempty"`
-	Refused     []overlay.RefusedStatus  `json:"refused,omitempty"`
-	Attachments []attach.Status          `json:"attachments,omitempty"`
+	Routes      []route               `json:"routes,omitempty"`
+	Conflicts   []core.ConflictStatus `json:"conflicts,omitempty"`
+	Refused     []core.RefusedStatus  `json:"refused,omitempty"`
+	Attachments []attach.Status       `json:"attachments,omitempty"`
 
-	History []sample        `json:"history,omitempty"` // of the selected peer, or of all
-	Events  []overlay.Event `json:"events,omitempty"`
+	History []sample     `json:"history,omitempty"` // of the selected peer, or of all
+	Events  []core.Event `json:"events,omitempty"`
 }
 
 // counts describe the whole mesh. Only MatchingPeers and MatchingRoutes depend on the filter.
@@ -57,13 +57,13 @@ type counts struct {
 
 // gateway is this gateway or a peer, in the page's list of gateways.
 type gateway struct {
-	overlay.PeerStatus
+	core.PeerStatus
 	Self    bool   `json:"self,omitempty"`
 	Trouble string `json:"trouble,omitempty"` // why the peer is unreachable; empty if the peer is up
 }
 
 type route struct {
-	overlay.RouteStatus
+	core.RouteStatus
 	Down bool `json:"down,omitempty"` // its gateway is not up
 }
 
@@ -76,8 +76,8 @@ type matrixRow struct {
 	Loss   []int16 `json:"loss"`   // per mille; negative if the peer does not report the loss
 }
 
-func isMember(p overlay.PeerStatus) bool {
-	return p.State != overlay.PeerLeft && p.State != overlay.PeerRevoked
+func isMember(p core.PeerStatus) bool {
+	return p.State != core.PeerLeft && p.State != core.PeerRevoked
 }
 
 // view returns the gateways, routes and events that match the filter text. peerID selects the history of one peer,
@@ -91,7 +91,7 @@ func (p *Page) view(text, peerID string) view {
 		Conflicts: s.Conflicts, Refused: s.Refused[:min(len(s.Refused), maxRoutes)], Attachments: s.Attachments,
 		Services: services.Of(s.Status),
 		History:  p.history.samples(peerID),
-		Events:   slices.DeleteFunc(p.history.recentEvents(), func(e overlay.Event) bool { return !f.matches(e.Prefix, e.Gateway, e.Site) }),
+		Events:   slices.DeleteFunc(p.history.recentEvents(), func(e core.Event) bool { return !f.matches(e.Prefix, e.Gateway, e.Site) }),
 	}
 	// Add the warnings that other gateways report about themselves. A finding is a warning unless it is only a note.
 	// All viewers share s.Warnings. slices.Clip makes append copy the slice.
@@ -120,7 +120,7 @@ func count(s ctl.Status) counts {
 		}
 		c.Peers++
 		sites[p.Site] = true
-		if p.State == overlay.PeerUp {
+		if p.State == core.PeerUp {
 			c.Up++
 			if p.Relayed {
 				c.Relayed++
@@ -149,7 +149,7 @@ func selectGateways(s ctl.Status, f filter) (out []gateway, matching int) {
 		switch {
 		case !isMember(p):
 			former = append(former, i)
-		case p.State != overlay.PeerUp:
+		case p.State != core.PeerUp:
 			notUp = append(notUp, i)
 		case p.Relayed:
 			relayed = append(relayed, i)
@@ -159,8 +159,8 @@ func selectGateways(s ctl.Status, f filter) (out []gateway, matching int) {
 	}
 	all := slices.Concat(notUp, relayed, direct, former)
 	self := s.Self
-	out = []gateway{{Self: true, PeerStatus: overlay.PeerStatus{
-		Gateway: self.Gateway, Site: self.Site, ID: self.ID, Overlay: self.Overlay, Organisation: self.Organisation, State: overlay.PeerUp,
+	out = []gateway{{Self: true, PeerStatus: core.PeerStatus{
+		Gateway: self.Gateway, Site: self.Site, ID: self.ID, Overlay: self.Overlay, Organisation: self.Organisation, State: core.PeerUp,
 	}}}
 	for _, i := range all[:min(len(all), maxGateways-1)] {
 		out = append(out, gateway{PeerStatus: s.Peers[i], Trouble: s.Peers[i].Trouble(s.Time)})
@@ -174,7 +174,7 @@ func selectGateways(s ctl.Status, f filter) (out []gateway, matching int) {
 func selectRoutes(s ctl.Status, f filter) (out []route, matching int) {
 	up := make(map[[2]string]bool, len(s.Peers)) // by {gateway name, site name}
 	for _, p := range s.Peers {
-		if p.State == overlay.PeerUp {
+		if p.State == core.PeerUp {
 			up[[2]string{p.Gateway, p.Site}] = true
 		}
 	}
@@ -198,14 +198,14 @@ func selectRoutes(s ctl.Status, f filter) (out []route, matching int) {
 // This gateway's own row comes from the status. The row of a peer that is not up is unknown.
 func (p *Page) matrix(gateways []gateway, meshSize int) []matrixRow {
 	// Decode the IDs of the columns, and build this gateway's own row.
-	ids := make([]overlay.GatewayID, len(gateways))
-	own := row{requested: time.Now(), cells: make(map[overlay.GatewayID]cell)}
+	ids := make([]core.GatewayID, len(gateways))
+	own := row{requested: time.Now(), cells: make(map[core.GatewayID]cell)}
 	for i, g := range gateways {
 		id, _ := hex.DecodeString(g.ID) // package overlay has encoded the ID, so it is valid
 		copy(ids[i][:], id)
 		own.cells[ids[i]] = cell{state: cellDown}
-		if g.State == overlay.PeerUp {
-			own.cells[ids[i]] = newCell(overlay.MatrixCell{State: overlay.CellUp, RTT: g.RTT, Relayed: g.Relayed, Loss: &g.Loss})
+		if g.State == core.PeerUp {
+			own.cells[ids[i]] = newCell(core.MatrixCell{State: core.CellUp, RTT: g.RTT, Relayed: g.Relayed, Loss: &g.Loss})
 		}
 	}
 	// Take the peers' rows from the cache. The zero row has only unknown cells.
@@ -215,7 +215,7 @@ func (p *Page) matrix(gateways []gateway, meshSize int) []matrixRow {
 		var r row
 		if g.Self {
 			r = own
-		} else if g.State == overlay.PeerUp {
+		} else if g.State == core.PeerUp {
 			r = p.rows.get(ids[i])
 			wanted.peers = append(wanted.peers, ids[i])
 		}
@@ -226,7 +226,7 @@ func (p *Page) matrix(gateways []gateway, meshSize int) []matrixRow {
 }
 
 // newMatrixRow arranges the cells of r in the order of columns. self is the column of the gateway that r belongs to.
-func newMatrixRow(r row, columns []overlay.GatewayID, self int) matrixRow {
+func newMatrixRow(r row, columns []core.GatewayID, self int) matrixRow {
 	out := matrixRow{RTT: make([]int32, len(columns)), Loss: make([]int16, len(columns))}
 	states := make([]byte, len(columns))
 	for i, id := range columns {

@@ -26,7 +26,7 @@ import (
 
 var errOtherOrganisation = errors.New("that is the policy of another organisation")
 
-// Listener receives the changes of the ACL. overlay/wiring.go implements it.
+// Listener receives the changes of the ACL. overlay/core/wiring.go implements it.
 type Listener interface {
 	// PolicyChanged reports that the registry may have a new ACL, to be enforced and advertised in the own record.
 	PolicyChanged()

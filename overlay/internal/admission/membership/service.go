@@ -19,7 +19,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
 )
 
-// Listener is what a Service needs from the components above it. overlay/wiring.go implements it.
+// Listener is what a Service needs from the components above it. overlay/core/wiring.go implements it.
 type Listener interface {
 	// CertificateChanged reports a new certificate of this gateway. before has the prefixes of the previous certificate.
 	CertificateChanged(before []netip.Prefix) error

@@ -57,7 +57,7 @@ type Introducer interface {
 	Reach(context.Context, *record.Record)
 }
 
-// Listener connects a Service to the components above it. overlay/wiring.go implements it.
+// Listener connects a Service to the components above it. overlay/core/wiring.go implements it.
 type Listener interface {
 	// SendGossip sends a packet of package gossip to a peer.
 	SendGossip(trust.GatewayID, []byte) error

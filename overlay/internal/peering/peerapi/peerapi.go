@@ -44,7 +44,7 @@ const (
 	MaxResponse = 1 << 20
 )
 
-// Handler passes a request to the component that implements its operation. overlay/wiring.go implements it.
+// Handler passes a request to the component that implements its operation. overlay/core/wiring.go implements it.
 type Handler interface {
 	// Handle answers an authenticated peer, or this gateway itself. Its default case returns ErrUnknownOp(req.Op).
 	Handle(ctx context.Context, from trust.GatewayID, req Request, resp *Response) error

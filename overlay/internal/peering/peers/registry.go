@@ -60,7 +60,7 @@ const (
 	FromRateLimit    Source = "rate limit" // the record came too soon after the previous record, and had to wait
 )
 
-// RegistryListener receives the changes of a Registry, which holds no lock during a call. overlay/wiring.go implements it.
+// RegistryListener receives the changes of a Registry, which holds no lock during a call. overlay/core/wiring.go implements it.
 type RegistryListener interface {
 	// RecordAccepted reports the new current record of another gateway.
 	RecordAccepted(*record.Record, Source)

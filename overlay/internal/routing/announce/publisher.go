@@ -38,7 +38,7 @@ import (
 // publishDelay merges a burst of changes into one record, within the one record a second that peers accept.
 const publishDelay = time.Second
 
-// Listener connects a Publisher to the components above it. overlay/wiring.go implements it.
+// Listener connects a Publisher to the components above it. overlay/core/wiring.go implements it.
 type Listener interface {
 	// Endpoints returns the underlay addresses at which peers may reach this gateway.
 	Endpoints() []netip.AddrPort

@@ -49,7 +49,7 @@ type Port interface {
 	ResetSources(rerouted func(netip.Addr) bool)
 }
 
-// Listener receives the changes of a Service. The Service holds no lock during the calls. overlay/wiring.go implements it.
+// Listener receives the changes of a Service. The Service holds no lock during the calls. overlay/core/wiring.go implements it.
 type Listener interface {
 	// EndpointsChanged reports that a DNS name of this gateway or its port mapping has another address.
 	EndpointsChanged()

@@ -23,7 +23,7 @@ import (
 // (docs/decisions/0004-path-probes.md).
 const holdDown = 6 * time.Second
 
-// Listener connects a Site to the components that send. overlay/wiring.go implements it.
+// Listener connects a Site to the components that send. overlay/core/wiring.go implements it.
 type Listener interface {
 	// SendGossip sends one datagram to a peer, unacknowledged.
 	SendGossip(peer trust.GatewayID, packet []byte) error

@@ -81,7 +81,7 @@ type Port interface {
 	ServeTLS(context.Context, net.Listener) error
 }
 
-// Listener receives the results of introductions. overlay/wiring.go implements it.
+// Listener receives the results of introductions. overlay/core/wiring.go implements it.
 type Listener interface {
 	// IntroductionAnswered reports that a seed or an unreachable peer answered. The round waits until the call returns.
 	IntroductionAnswered(context.Context, trust.GatewayID)

@@ -63,7 +63,7 @@ type Prober interface {
 	WatchWhileBusy([]trust.GatewayID) // selects the peers that have it while this gateway sends them traffic
 }
 
-// Listener connects a Reconciler to the components above it. overlay/wiring.go implements it.
+// Listener connects a Reconciler to the components above it. overlay/core/wiring.go implements it.
 type Listener interface {
 	// Path returns the prober's path to a peer, with the MTU that an impairment may have lowered.
 	Path(trust.GatewayID) (path.Path, bool)

@@ -124,7 +124,7 @@ type Port interface {
 	FragmentedPeers() []netip.AddrPort // endpoints whose packets pass through this process on their way to the kernel's WireGuard
 }
 
-// Listener receives the changes of a Host, and answers its questions about the site. overlay/wiring.go implements it.
+// Listener receives the changes of a Host, and answers its questions about the site. overlay/core/wiring.go implements it.
 // The Host holds no lock during these calls, except during Rank.
 type Listener interface {
 	// HostChanged reports a change of the host's addresses or routes, or of Host.BlockedExit.

@@ -1,0 +1,65 @@
+package core
+
+import (
+	"errors"
+	"path/filepath"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/wgdev"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
+)
+
+// Cleanup removes what a gateway with DeviceTUN left on the host when it crashed or was closed for a restart: routes,
+// sysctls, its nftables table and the kernel's WireGuard interface. It uses Store, Interface, KeepHost and Logger of cfg.
+//
+// Cleanup returns ErrNoState, ErrStateInUse, or os.ErrExist. os.ErrExist says that another process has the interface,
+// which Cleanup then leaves unchanged.
+//
+// Deprecated: Only meshd needs this function. It keeps working.
+func Cleanup(cfg Config) (err error) {
+	if err := cfg.Validate(); err != nil {
+		return err
+	}
+	cfg = cfg.withDefaults()
+	unlock, err := cfg.Store.Lock()
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(publicError(err), unlock()) }()
+	self, err := state.Load(cfg.Store, cfg.Now)
+	if err != nil {
+		return err
+	}
+	host := cleanupConfig(cfg, self.ID)
+	if err := router.CleanupLastRun(host); err != nil {
+		return err
+	}
+	if err := router.Cleanup(host); err != nil {
+		return err
+	}
+	return wgdev.RemoveControlSocket(cfg.Interface)
+}
+
+// cleanupLastRun removes the rules and routes that the last run has left under another configuration.
+func (m *Mesh) cleanupLastRun() {
+	cfg := cleanupConfig(m.cfg, m.self.ID)
+	cfg.Log = m.report.Log
+	if m.cfg.Device != DeviceTUN {
+		cfg.Interface = "" // this run has no interface
+	}
+	m.report.WarnIf("takeover", "rules and routes of the previous process were not removed", router.CleanupLastRun(cfg))
+}
+
+func cleanupConfig(cfg Config, id GatewayID) router.CleanupConfig {
+	return router.CleanupConfig{
+		Interface: cfg.Interface, Owner: id.String(), Dir: stateDir(cfg.Store), KeepHost: cfg.KeepHost, Log: cfg.Logger,
+	}
+}
+
+// stateDir is the directory of a store; empty if it has none.
+func stateDir(s Store) string {
+	if dir, ok := s.(*DirStore); ok {
+		return filepath.Clean(dir.Dir())
+	}
+	return ""
+}

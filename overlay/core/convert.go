@@ -1,0 +1,13 @@
+package core
+
+// convert maps a slice between a public and an internal type. Nil stays nil, and empty stays empty.
+func convert[A, B any](list []A, f func(A) B) []B {
+	if list == nil {
+		return nil
+	}
+	out := make([]B, len(list))
+	for i, a := range list {
+		out[i] = f(a)
+	}
+	return out
+}

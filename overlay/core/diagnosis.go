@@ -1,0 +1,158 @@
+package core
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"slices"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/diagnosis/diagnose"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/names"
+)
+
+// Diagnosis is the result of Mesh.Diagnose or Mesh.Trace. JSON-stable.
+type Diagnosis struct {
+	Findings []Finding `json:"findings,omitempty"`
+	Skipped  []string  `json:"skipped,omitempty"` // what could not be checked, and why
+	MTU      int       `json:"mtu,omitempty"`     // with a finding of check mtu: the value of Config.MTU that works
+	Flow     Flow      `json:"flow,omitzero"`     // the flow that Trace has followed
+	Stages   []Stage   `json:"stages,omitempty"`  // the stages of Trace, up to the stage at which packets stop
+}
+
+// Stage is one step of a packet towards its destination. JSON-stable.
+type Stage struct {
+	// Name is route, forwarding, acl, path, far-gateway, far-lan, return or near-lan. For a destination at this site,
+	// the single stage lan replaces the four stages from acl to far-lan.
+	Name string `json:"name"`
+	// State is ok, failed or unknown.
+	State string `json:"state"`
+	Text  string `json:"text"`
+	// Machine is the gateway, or the address of the host in whose LAN the stage is; missing for path.
+	Machine string `json:"machine,omitempty"`
+}
+
+// Diagnose checks the host again, which updates Status.Findings. It returns the further findings that the status lacks,
+// because their checks send packets. Diagnose asks up to 32 peers for their clocks and paths, pings these peers with large
+// packets, and measures their loss. It also tests the return routes of the hosts in the LAN's neighbour cache.
+// It takes up to 10 s.
+func (m *Mesh) Diagnose(ctx context.Context) Diagnosis {
+	result := m.diagnose.Run(ctx)
+	return Diagnosis{Findings: convert(result.Findings, publicFinding), Skipped: result.Skipped, MTU: result.MTU}
+}
+
+// Listener is a port on which the program of a gateway receives packets.
+type Listener struct {
+	Name   string         // names the listener for the operator
+	Addr   netip.AddrPort // without an address, the listener is on all addresses
+	TCP    bool           // false means UDP
+	Public bool           // the clients are in the underlay, and not in a LAN
+}
+
+// DiagnoseListeners returns the firewall rules of this host that close the ports of listeners. It needs DeviceTUN.
+//
+// Deprecated: Only meshd needs this method. It keeps working.
+func (m *Mesh) DiagnoseListeners(listeners []Listener) []Finding {
+	if !m.host.Managed() {
+		return nil
+	}
+	internal := convert(listeners, func(l Listener) diagnose.Listener { return diagnose.Listener(l) })
+	return convert(m.diagnose.CheckListeners(internal), publicFinding)
+}
+
+// TraceRequest is the flow that Mesh.TraceFlow follows.
+type TraceRequest struct {
+	// From is the source address. If To is at another site, From is a host of this site, and the zero value lets TraceFlow
+	// choose a host. If To is at this site, From may be anywhere, and the zero value means this gateway.
+	From netip.Addr
+	To   string // an address, or a name as for Lookup
+	Port uint16 // the destination port; 0 means a ping
+	UDP  bool   // Port is a UDP port, and not a TCP port
+}
+
+// Trace is TraceFlow for a TCP connection to a port of a host, or for a ping if port is 0.
+func (m *Mesh) Trace(ctx context.Context, host string, port uint16) (Diagnosis, error) {
+	return m.TraceFlow(ctx, TraceRequest{To: host, Port: port})
+}
+
+// TraceFlow sends a few packets of a flow as if they came from its source, observes them and their replies at both
+// gateways, and says where they stop. It takes up to 20 s. If no DNS server answers for a name, the result has only findings.
+//
+// Errors: ErrUnknownGateway for an unknown name. ErrInvalidFlow for an address that does not identify one host, for
+// addresses of different families, and for UDP without a port.
+func (m *Mesh) TraceFlow(ctx context.Context, req TraceRequest) (Diagnosis, error) {
+	host := req.To
+	from := req.From.Unmap()
+	flow := peerapi.Flow{Protocol: "tcp", Port: req.Port}
+	switch {
+	case req.UDP && req.Port == 0:
+		return Diagnosis{}, fmt.Errorf("%w: UDP needs a port", ErrInvalidFlow)
+	case req.UDP:
+		flow.Protocol = "udp"
+	case req.Port == 0:
+		flow.Protocol = "icmp"
+	}
+	// The destination becomes one address in two steps. First, a DNS name that a site publishes is replaced by one of its
+	// addresses, unless a gateway or a site has that name. Second, the name of a gateway or a site becomes an overlay address.
+	if m.names.Resolves(canonicalName(host)) && len(m.membersNamed(host)) == 0 {
+		_, err := m.names.Lookup(ctx, canonicalName(host))
+		if unavailable, ok := errors.AsType[*names.UnavailableError](err); ok {
+			return Diagnosis{
+				Findings: convert(unavailable.Findings, publicFinding),
+				Skipped:  []string{"the flow, because " + host + " is not resolved"},
+			}, nil
+		}
+		addrs, err := m.resolve(ctx, query{host: host, dialTimeouts: true, includeUnreachable: true})
+		if err != nil {
+			return Diagnosis{}, err
+		}
+		host = preferFamilyOf(from, addrs).String()
+	}
+	to, err := netip.ParseAddr(host)
+	if err != nil { // host is the name of a gateway or a site
+		records := m.membersNamed(host)
+		if len(records) == 0 {
+			return Diagnosis{}, fmt.Errorf("%q: %w", host, ErrUnknownGateway)
+		}
+		to = records[0].Overlay
+	}
+	to = to.Unmap()
+	if !isHostAddr(to) {
+		return Diagnosis{}, fmt.Errorf("%w: %q is not the address of a host of the mesh", ErrInvalidFlow, host)
+	}
+	isOtherHostOfFamily := isHostAddr(from) && from.Is4() == to.Is4() && from != to
+	if from.IsValid() && !isOtherHostOfFamily {
+		return Diagnosis{}, fmt.Errorf("%w: the source %v is not another host in the address family of %v", ErrInvalidFlow, from, to)
+	}
+	// The caller may name a host by its address in the LAN, which Config.Map translates to its address in the mesh.
+	flow.From, flow.To = m.cfg.Map.ToMesh(from), m.cfg.Map.ToMesh(to)
+	t := m.diagnose.Trace(ctx, flow)
+	return Diagnosis{
+		Findings: convert(t.Findings, publicFinding), Skipped: t.Skipped, MTU: t.MTU, Flow: Flow(t.Flow),
+		Stages: convert(t.Stages, func(s diagnose.Stage) Stage { return Stage(s) }),
+	}, nil
+}
+
+// preferFamilyOf returns the first of addrs that has the address family of from. If from is not valid, or if no address
+// has that family, it returns addrs[0].
+func preferFamilyOf(from netip.Addr, addrs []netip.Addr) netip.Addr {
+	i := slices.IndexFunc(addrs, func(a netip.Addr) bool { return from.IsValid() && a.Is4() == from.Is4() })
+	if i < 0 {
+		return addrs[0]
+	}
+	return addrs[i]
+}
+
+// isHostAddr reports whether a can be the address of one host of the mesh.
+func isHostAddr(a netip.Addr) bool { return a.IsGlobalUnicast() && a.Zone() == "" }
+
+// ownNetwork returns the network through which the diagnosis sends this gateway's own packets into the mesh. That is the
+// kernel's network stack for a real TUN device, and otherwise DialContext.
+func (m *Mesh) ownNetwork() diagnose.Network {
+	if m.cfg.Device == DeviceTUN && m.hooks.Device == nil {
+		return diagnose.Mapped{Network: diagnose.Kernel{Dialer: new(net.Dialer)}, Map: m.cfg.Map.table()}
+	}
+	return diagnose.Dialer(m.DialContext)
+}

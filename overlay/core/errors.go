@@ -1,0 +1,117 @@
+package core
+
+import (
+	"errors"
+	"fmt"
+	"net/netip"
+	"strings"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/admission/ca"
+	"github.com/planetmesh/planetmesh/overlay/internal/admission/membership"
+	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/failover"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
+)
+
+// The conditions that a caller may want to branch on. Test with errors.Is.
+var (
+	// ErrClosed says that the Mesh was closed. It is also net.ErrClosed.
+	ErrClosed = loop.ErrClosed
+
+	// ErrNoState says that the store holds no gateway yet, or an ephemeral one that has expired: Init or Join come first.
+	ErrNoState = state.ErrEmpty
+
+	// ErrEphemeralEnded says that an ephemeral member has stopped by itself, because its certificate has expired
+	// without renewal or was revoked. Mesh.Wait, Mesh.Close and later dials return it. To go on, join again;
+	// package meshnet does that by itself.
+	ErrEphemeralEnded = membership.ErrEphemeralEnded
+
+	// ErrStateExists says that the store holds a gateway already.
+	ErrStateExists = state.ErrExists
+
+	// ErrStateInUse says that another process has locked the store.
+	ErrStateInUse = errors.New("state is in use by another process")
+
+	// ErrStateCorrupt says that a stored file differs from what was written.
+	ErrStateCorrupt = state.ErrCorrupt
+
+	// ErrStateExposed says that other users may read a key file.
+	ErrStateExposed = errors.New("key file is readable by others")
+
+	// ErrNoPath says that no path to a gateway is validated at present.
+	ErrNoPath = peers.ErrNoPath
+
+	// ErrUnknownGateway says that no record matches a name, site or ID.
+	ErrUnknownGateway = peers.ErrUnknownGateway
+
+	// ErrNoStandby is returned by Mesh.SetDrained if no other gateway can take over.
+	ErrNoStandby = failover.ErrNoStandby
+
+	// ErrUnsupported says that this host or build cannot do what was requested. It also matches errors.ErrUnsupported.
+	ErrUnsupported = router.ErrUnsupported
+)
+
+// errIfClosed returns nil while the mesh runs. Afterwards it returns ErrClosed, with the cause if the mesh has ended by itself.
+func (m *Mesh) errIfClosed() error {
+	err := loop.Closed(m.stopped)
+	if err != nil && m.err != nil {
+		return fmt.Errorf("%w: %w", err, m.err)
+	}
+	return err
+}
+
+// GrantError says that a prefix lies outside what the gateway's certificate grants.
+type GrantError struct {
+	Prefix  netip.Prefix   // what was requested
+	Granted []netip.Prefix // what the certificate grants
+}
+
+// Error names the prefix and the grants.
+func (e *GrantError) Error() string { return (*state.GrantError)(e).Error() }
+
+// OverlapError says that a requested prefix overlaps one that another site holds.
+type OverlapError struct {
+	Prefix netip.Prefix // what was requested
+	Other  netip.Prefix // what it overlaps
+	Site   string       // the site that holds Other
+}
+
+// Error names both prefixes and the site.
+func (e *OverlapError) Error() string { return (*ca.OverlapError)(e).Error() }
+
+// SettingsError says that forwarding is off on this host and cannot be switched
+// on from here, as in most containers. It names the sysctls to set outside:
+//
+//	type SettingsError struct {
+//		Settings []string // as for sysctl(8): name=value
+//		Err      error    // why they cannot be set here
+//	}
+//
+//	func (e *SettingsError) Error() string // names all settings
+//	func (e *SettingsError) Unwrap() error // returns Err
+type SettingsError = hostnet.SettingsError
+
+// publicError replaces the internal forms of GrantError and OverlapError with the public types, so that errors.As finds
+// them. The text of the error stays the same.
+func publicError(err error) error {
+	switch e := err.(type) {
+	case *state.GrantError:
+		return (*GrantError)(e)
+	case *ca.OverlapError:
+		return (*OverlapError)(e)
+	case interface{ Unwrap() []error }: // the result of errors.Join
+		_, hasGrantError := errors.AsType[*state.GrantError](err)
+		_, hasOverlapError := errors.AsType[*ca.OverlapError](err)
+		if hasGrantError || hasOverlapError {
+			return errors.Join(convert(e.Unwrap(), publicError)...)
+		}
+	case interface{ Unwrap() error }: // an OverlapError may follow the name of a gateway
+		if overlap, ok := e.Unwrap().(*ca.OverlapError); ok {
+			return fmt.Errorf("%s%w", strings.TrimSuffix(err.Error(), overlap.Error()), (*OverlapError)(overlap))
+		}
+	}
+	return err
+}

@@ -1,0 +1,149 @@
+package core
+
+import (
+	"context"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/admission/ca"
+	"github.com/planetmesh/planetmesh/overlay/internal/admission/membership"
+)
+
+// Errors of Trust. Test with errors.Is.
+var (
+	// ErrNoAuthority says that the root CA key is not in the state of this gateway.
+	ErrNoAuthority = ca.ErrNoRootKey
+
+	// ErrRecoverySecret says that a secret is not the current recovery secret, and so cannot replace the root CA key.
+	ErrRecoverySecret = ca.ErrRecoverySecret
+
+	// ErrRecoveryUnfinished says that the disk failed after a recovery was stored. RecoverRequest.Next is the secret
+	// now, and the gateway finishes the recovery by itself, also after a restart.
+	ErrRecoveryUnfinished = membership.ErrRecoveryUnfinished
+
+	// ErrRotated is what a mesh ends with after Trust.Rotate. Open it again at once.
+	ErrRotated = membership.ErrRotated
+)
+
+// Trust administers the PKI of a mesh (root CA, issuers, this gateway's keys), its ACL and its audit log. Safe for
+// concurrent use.
+type Trust struct{ m *Mesh }
+
+// Trust returns the administration of CAs, keys, ACL and audit log.
+func (m *Mesh) Trust() *Trust { return &m.trust }
+
+// Events returns the audit log from a time on: the trust decisions that this gateway made or heard of. It keeps the
+// last 300 of each kind, over restarts.
+func (t *Trust) Events(since time.Time) []Event {
+	return convert(t.m.report.AuditSince(since), publicEvent)
+}
+
+// Leave has another issuer revoke this gateway, and deletes this gateway's issuing key if it has one. To return, the
+// machine needs a new ticket and new keys. The only signer of a Document cannot leave.
+func (t *Trust) Leave(ctx context.Context) error {
+	if err := t.m.acl.CheckLeave(); err != nil {
+		return err
+	}
+	return t.m.membership.Leave(ctx)
+}
+
+// AddIssuer makes a member an intermediate CA of the member's organisation. If that is this gateway's organisation and it
+// has a Document, the member also becomes a signer. AddIssuer returns when the member is an issuer.
+//
+// Errors: ErrNotIssuer, ErrNotSigner, ErrNoAuthority, ErrUnknownGateway, or the member's error.
+func (t *Trust) AddIssuer(ctx context.Context, gateway string) error {
+	if err := t.m.membership.AddIssuer(ctx, gateway); err != nil {
+		return err
+	}
+	return t.m.acl.AddSigner(gateway)
+}
+
+// Rotate replaces this gateway's identity, link and WireGuard keys. Its ID and overlay address change, and the tickets
+// that it made become invalid; name, site and prefixes stay. An issuer must be reachable. The mesh then ends with
+// ErrRotated.
+func (t *Trust) Rotate(ctx context.Context) error { return t.m.membership.Rotate(ctx) }
+
+// RootCA is what a gateway knows about the root CA. Nothing in it is secret. JSON-stable.
+type RootCA struct {
+	// KeyHere says that the state of this gateway has the root CA key. Gateways do not tell each other that.
+	KeyHere bool `json:"keyHere"`
+	// Parties is the number of keys of a multi-party root CA, which has no recovery secret; otherwise zero.
+	Parties int `json:"parties,omitempty"`
+	// PendingKey is the Paper.Key of this gateway's signing request, until that is installed.
+	PendingKey string `json:"pendingKey,omitempty"`
+	// Organisations are the organisations of the known gateways. The founder's is missing if it has no constraints.
+	Organisations []Organisation `json:"organisations,omitempty"`
+	// Revoked names the organisations of known gateways that were revoked as a whole.
+	Revoked []string `json:"revoked,omitempty"`
+}
+
+// RootCA describes the root CA. It reads the store.
+func (t *Trust) RootCA() RootCA {
+	r := t.m.membership.DescribeRootCA()
+	organisations := convert(r.Organisations, func(o ca.Organisation) Organisation { return Organisation(o) })
+	return RootCA{KeyHere: r.KeyHere, Parties: r.Parties, PendingKey: r.PendingKey, Organisations: organisations, Revoked: r.Revoked}
+}
+
+// Authority exports the root CA key, or returns ErrNoAuthority.
+func (t *Trust) Authority() (AuthorityKey, error) {
+	key, err := t.m.membership.ExportRootKey()
+	return AuthorityKey{Secret{key}}, err
+}
+
+// KeepAuthority imports the root CA key into the state if here is true, and otherwise deletes the key from the state.
+// The deletion needs the key too, so that an operator cannot delete the last copy.
+func (t *Trust) KeepAuthority(authority AuthorityKey, here bool) error {
+	return t.m.membership.SetRootKeyStored(authority.text, here)
+}
+
+// RemoveOrganisation revokes another organisation: its gateways, its issuing keys and its name. Errors:
+// ErrNoAuthority, and those of Request and Install.
+func (t *Trust) RemoveOrganisation(ctx context.Context, name string) error {
+	return t.m.membership.RevokeOrganisation(ctx, name)
+}
+
+// RecoverRequest says how the root CA key is replaced.
+type RecoverRequest struct {
+	// Secret is the current recovery secret: InitResult.Recovery, or Next of the previous recovery.
+	Secret Secret
+	// Without are gateways to revoke.
+	Without []string
+	// Stolen says that the old keys are compromised. Within ten seconds, gateways reject every certificate that those keys
+	// have signed or sign later. Members that have not renewed by then need new tickets. Without Stolen, such members renew
+	// when they return.
+	Stolen bool
+	// KeepIssuers gives the other issuers of this organisation new keys. The issuers of other organisations always get new keys.
+	KeepIssuers bool
+
+	// Next is the new recovery secret, which replaces Secret; see NewRecoverySecret. Store it before the call.
+	Next Secret
+	// Plan is the Recovery.Plan that the operator has reviewed. If it is empty, the call is a dry run and changes nothing.
+	Plan string
+}
+
+// Recovery is what Recover does, or would do. JSON-stable.
+type Recovery struct {
+	Members []Member `json:"members"` // the members that the new root CA certifies
+	Plan    string   `json:"plan"`    // the value for RecoverRequest.Plan
+	// Behind are the members that have not renewed their certificates. In a dry run, they are the members that are down.
+	Behind []string `json:"behind,omitempty"`
+	// Organisations are the organisations of Members, except the founder's.
+	Organisations []Organisation `json:"organisations,omitempty"`
+}
+
+// Recover replaces the root CA key. This gateway becomes the root CA and the only issuer of its organisation. The
+// members that it knows, and no others, get new certificates while they run. Open tickets become invalid.
+//
+// Call Recover twice. With an empty Plan it is a dry run, and returns the affected members and a Plan. After reviewing
+// them, store a new recovery secret, and call again with that Plan and with the secret in Next.
+//
+// After any error but ErrRecoveryUnfinished nothing has changed. If the process is killed, the recovery has either
+// not begun or is finished at the next start, with all its revocations. Keep both secrets until a dry run accepts one.
+func (t *Trust) Recover(ctx context.Context, req RecoverRequest) (Recovery, error) {
+	r, err := t.m.membership.Recover(ctx, membership.RecoverRequest{
+		Secret: req.Secret.text, Next: req.Next.text, Without: req.Without, Stolen: req.Stolen, KeepIssuers: req.KeepIssuers, Plan: req.Plan,
+	})
+	return Recovery{
+		Members: convert(r.Members, publicMember), Plan: r.Plan, Behind: r.Behind,
+		Organisations: convert(r.Organisations, func(o ca.Organisation) Organisation { return Organisation(o) }),
+	}, err
+}
