@@ -18,7 +18,7 @@ func (c *cluster) enableIPv6() {
 		gateway, lan := "gw"+site, "fd00:"+site+"::/64"
 		c.on(gateway, "sysctl -qw net.ipv6.conf.all.forwarding=1; ip -6 address add fd00:"+site+"::1/64 dev $(ip -o -4 address show to 192.168."+site+".1 | awk '{ print $2 }') nodad")
 		c.on(h, "ip -6 address add fd00:"+site+"::101/64 dev eth0 nodad; ip -6 route add default via fd00:"+site+"::1")
-		c.on("gw10", "meshd ticket --gateway gw-"+site+" --prefix "+lan)
+		c.on("gw10", "meshd grants add gw-"+site+" "+lan)
 		c.await(testwait.Deadline, gateway+" may announce "+lan, func() (string, bool) {
 			out, err := c.world.Host(gateway).Exec(c.t.Context(), "sh", "-c", `echo '{"announce": ["`+lan+`"], "lan": []}' | meshd routeset put lan6 2>&1`)
 			return fmt.Sprintf("%s, %v", out, err), err == nil

@@ -42,8 +42,7 @@ func (g *grant) Apply(ctx context.Context, h host.Host, log func(string)) error 
 	if err != nil {
 		return err
 	}
-	// Gateways may run a release before 0.3.0, which lacks meshd grants add.
-	args := []string{"meshd", "ticket", "--gateway", s.Self.Gateway, "--prefix", g.block.String()}
+	args := []string{"meshd", "grants", "add", s.Self.Gateway, g.block.String()}
 	for _, other := range g.gateways {
 		if issuer, err := readStatus(ctx, other); err != nil || !issuer.Self.Issuer {
 			continue
@@ -52,7 +51,7 @@ func (g *grant) Apply(ctx context.Context, h host.Host, log func(string)) error 
 		return err
 	}
 	return cli.Hint(fmt.Errorf("%s: gateway %s may not announce %s, and no host of the inventory is an issuer", h.Name(), s.Self.Gateway, g.block),
-		"on an issuer: "+host.Quote("meshd", "grants", "add", s.Self.Gateway, g.block.String()))
+		"on an issuer: "+host.Quote(args...))
 }
 
 // grantWait is how long a new certificate may take to arrive.

@@ -164,8 +164,8 @@ func (h *meshHost) meshd(args []string, stdin string) (string, string, int) {
 		return "joined mesh lab as gateway " + h.Name() + "\n", "", 0
 	case args[0] == "ticket" && m.refuses != "":
 		return "", m.refuses, 1
-	case args[0] == "ticket" && args[1] == "--gateway":
-		m.members[args[2]] = append(m.members[args[2]], args[4])
+	case args[0] == "grants" && args[1] == "add":
+		m.members[args[2]] = append(m.members[args[2]], args[3])
 		return "granted\n", "", 0
 	case args[0] == "ticket":
 		m.promised[args[6]] = args[8]
