@@ -165,7 +165,7 @@ func (o options) schedules() ([]schedule.Schedule, error) {
 		out = append(out, s)
 	}
 	for seed := o.seed; len(o.files) == 0 && len(out) < o.seeds; seed++ {
-		out = append(out, schedule.Schedule{Seed: seed, Previous: seed%8 == 0, Draw: o.steps})
+		out = append(out, schedule.Schedule{Seed: seed, Draw: o.steps})
 	}
 	return out, nil
 }
@@ -191,9 +191,6 @@ func report(ctx context.Context, r *runner, failed schedule.Result, out io.Write
 }
 
 func printSteps(out io.Writer, r schedule.Result) {
-	if r.Schedule.Previous {
-		fmt.Fprintln(out, "  m0 runs the previous release")
-	}
 	for _, line := range r.Trace {
 		fmt.Fprintln(out, " ", line)
 	}

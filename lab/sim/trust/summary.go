@@ -12,7 +12,7 @@ import (
 
 // summary says what the runs did and checked, so that runs that tested nothing do not look clean.
 type summary struct {
-	seeds, broken, previous          int
+	seeds, broken                    int
 	years                            float64
 	tried, worked, checked, excluded map[string]int
 }
@@ -21,7 +21,6 @@ func (s *summary) add(r schedule.Result) {
 	if s.seeds++; r.Violation != nil {
 		s.broken++
 	}
-	s.previous += r.Previous
 	s.years += float64(r.Simulated) / float64(365*schedule.Day)
 	s.tried, s.worked = sum(s.tried, r.Tried), sum(s.worked, r.Worked)
 	s.checked, s.excluded = sum(s.checked, r.Checked), sum(s.excluded, r.Excluded)
@@ -54,6 +53,6 @@ func (s *summary) print(out io.Writer, cpu time.Duration) {
 			fmt.Fprintf(out, "  %7d  %s\n", table.counts[name], name)
 		}
 	}
-	fmt.Fprintf(out, "%.1f simulated years, %d machines of the previous release, %v of CPU time\n", s.years, s.previous, cpu.Round(time.Second))
+	fmt.Fprintf(out, "%.1f simulated years, %v of CPU time\n", s.years, cpu.Round(time.Second))
 	fmt.Fprintf(out, "sim-trust: seeds %d broken %d\n", s.seeds, s.broken)
 }

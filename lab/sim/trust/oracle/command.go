@@ -5,14 +5,12 @@ import (
 	"net/netip"
 	"slices"
 	"time"
-
-	"github.com/planetmesh/planetmesh/lab/sim/trust/release"
 )
 
 // In this file, ok says that the command reported success. A command that did not may have had its effect.
 
 // TicketMade records a ticket.
-func (o *Oracle) TicketMade(at, number int, req release.TicketRequest, expiry time.Time) {
+func (o *Oracle) TicketMade(at, number int, req TicketRequest, expiry time.Time) {
 	o.tickets[number] = &ticket{TicketRequest: req, number: number, issuer: o.member(at), expiry: expiry}
 }
 
@@ -39,7 +37,7 @@ func (o *Oracle) Rotates(machine int) {
 func (o *Oracle) Rotated(machine int) { o.member(machine).rotations++ }
 
 // Joined records that the issuer at has certified a machine, and checks that the ticket allowed it.
-func (o *Oracle) Joined(now time.Time, machine, at, number int, id release.Identity) {
+func (o *Oracle) Joined(now time.Time, machine, at, number int, id Identity) {
 	issuer, t := o.member(at), o.tickets[number]
 	known := o.reachable(issuer)
 	o.checkTicket(now, issuer, t, known, id)
@@ -53,13 +51,10 @@ func (o *Oracle) Joined(now time.Time, machine, at, number int, id release.Ident
 	for _, c := range m.claims {
 		issuer.learn(c.granted)
 	}
-	m.met[issuer], m.byPrevious = now, issuer.view != nil && issuer.view.Previous
+	m.met[issuer] = now
 	for _, old := range o.members {
 		if old != m && old.name == m.name && !old.ephemeral() && !known.has(old.certificate) {
 			m.rivals = append(m.rivals, old)
-		}
-		if old != m && old.name == m.name && m.byPrevious {
-			old.exclude(replaced) // the previous release stops its renewals at the join, not at the first start
 		}
 	}
 	if m.epoch = o.epochIn(known); m.epoch < len(o.recoveries) {
@@ -67,7 +62,7 @@ func (o *Oracle) Joined(now time.Time, machine, at, number int, id release.Ident
 	}
 }
 
-func (o *Oracle) checkTicket(now time.Time, issuer *member, t *ticket, known knowledge, id release.Identity) {
+func (o *Oracle) checkTicket(now time.Time, issuer *member, t *ticket, known knowledge, id Identity) {
 	o.Checked[TicketUse]++
 	limit, used := max(t.Uses, 1), 0
 	for _, f := range t.uses {
@@ -134,7 +129,7 @@ func (o *Oracle) Widened(now time.Time, at, of int, p netip.Prefix, ok bool) {
 			issuer.learn(c.granted)
 		}
 		m.claims = append(m.claims, c)
-		o.doubt(c, o.mayLoseChange(issuer, m))
+		o.doubt(c, o.missedRecovery(issuer))
 	}
 }
 
@@ -149,7 +144,7 @@ func (o *Oracle) Narrowed(at, of int, p netip.Prefix, ok bool) {
 			}
 			f := o.newLedgerFact()
 			c.released = append(c.released, f)
-			o.doubt(c, o.mayLoseChange(issuer, m))
+			o.doubt(c, o.missedRecovery(issuer))
 			if ok && m == members[len(members)-1] && known.has(c.granted) {
 				issuer.learn(f)
 			}
@@ -189,8 +184,8 @@ func (o *Oracle) Left(now time.Time, machine int, ok bool) {
 }
 
 func (o *Oracle) remove(now time.Time, at, m *member, ok bool) {
-	r := removal{fact: o.newFact(), at: now, by: at, previous: at != nil && at.view != nil && at.view.Previous}
-	if at != nil && o.epochIn(at.memory) < len(o.recoveries) { // it signs under a root CA key that was replaced
+	r := removal{fact: o.newFact(), at: now, by: at}
+	if at != nil && o.missedRecovery(at) { // it signs under a root CA key that was replaced
 		r.undoneIn = o.epochIn(at.memory) + 1
 	}
 	if m.removals = append(m.removals, r); ok {
@@ -199,10 +194,10 @@ func (o *Oracle) remove(now time.Time, at, m *member, ok bool) {
 }
 
 // Recovered records a recovery that has taken effect. r is its plan, with the members that it left behind.
-func (o *Oracle) Recovered(now time.Time, at int, r release.Recovery, without []int, stolen bool) {
+func (o *Oracle) Recovered(now time.Time, at int, r Recovery, without []int, stolen bool) {
 	root, f := o.member(at), o.newFact()
 	known := o.reachable(root)
-	o.recoveries = append(o.recoveries, recovery{f, now, stolen, root, root.view.Previous, without})
+	o.recoveries = append(o.recoveries, recovery{f, now, stolen, root, without})
 	root.epoch, root.stolenCA = len(o.recoveries), false
 	root.learn(f)
 	for _, t := range o.tickets {
@@ -210,7 +205,7 @@ func (o *Oracle) Recovered(now time.Time, at int, r release.Recovery, without []
 	}
 	for _, m := range o.members {
 		id := m.ids[len(m.ids)-1]
-		kept := slices.ContainsFunc(r.Members, func(k release.Member) bool { return k.ID == id })
+		kept := slices.Contains(r.Kept, id)
 		switch {
 		case m == root:
 		case slices.ContainsFunc(without, func(n int) bool { return o.member(n).name == m.name }):
@@ -239,12 +234,8 @@ func (o *Oracle) Recovered(now time.Time, at int, r release.Recovery, without []
 	}
 }
 
-// mayLoseChange reports whether an issuer's change of a member's grants need not last: the issuer has missed a recovery,
-// or it runs the previous release and cannot deliver the change.
-func (o *Oracle) mayLoseChange(issuer, m *member) bool {
-	if issuer.view != nil && issuer.view.Previous && m != issuer && (m.view == nil || m.view.Part != issuer.view.Part) {
-		return true
-	}
+// missedRecovery reports whether an issuer has missed a recovery, so that its changes need not last.
+func (o *Oracle) missedRecovery(issuer *member) bool {
 	return o.epochIn(issuer.memory) < len(o.recoveries)
 }
 
@@ -263,11 +254,6 @@ func (o *Oracle) epochIn(known knowledge) (epoch int) {
 		}
 	}
 	return epoch
-}
-
-// expired reports whether a member's certificate, or the root CA key behind it, is no longer valid.
-func (o *Oracle) expired(now time.Time, m *member) bool {
-	return now.After(m.notAfter) || m.epoch < len(o.recoveries) && now.Sub(o.recoveries[m.epoch].at) > overlap
 }
 
 func (m *member) exclude(why Exclusion) {

@@ -14,9 +14,6 @@ func (o *Oracle) Pending(now time.Time) *Violation {
 	for _, m := range o.running() {
 		group := o.group(m, talk)
 		known := knowledgeOf(group)
-		if m.view.Previous {
-			known = known.minus(o.droppedByPrevious(now))
-		}
 		if text := cmp.Or(o.acceptsRemoved(m, known), o.ignoresTombstone(m, group)); text != "" && m.view.clockRight() {
 			return &Violation{Removal, text}
 		}
@@ -87,16 +84,16 @@ func (o *Oracle) ignoresTombstone(m *member, group []*member) string {
 
 // heir returns the issuer in a group that must fetch a removal which a recovery has missed; nil if there is none.
 func (o *Oracle) heir(gone *member, r removal, group []*member) *member {
-	if r.undoneIn == 0 || r.fetched || r.previous || r.by.view == nil || !slices.Contains(group, r.by) || !r.by.disk.has(r.fact) || !r.by.view.sound() {
+	if r.undoneIn == 0 || r.fetched || r.by.view == nil || !slices.Contains(group, r.by) || !r.by.disk.has(r.fact) || !r.by.view.sound() {
 		return nil
 	}
 	for _, missed := range o.recoveries[r.undoneIn-1:] {
-		if missed.stolen || missed.previous || missed.by == gone || slices.Contains(missed.without, r.by.machine) {
+		if missed.stolen || missed.by == gone || slices.Contains(missed.without, r.by.machine) {
 			return nil
 		}
 	}
 	for _, i := range group {
-		if i.view.Issuer && i.view.sound() && !i.view.Previous && i.epoch == len(o.recoveries) && o.epochIn(i.memory) == i.epoch && (i == r.by || talk(i, r.by)) {
+		if i.view.Issuer && i.view.sound() && i.epoch == len(o.recoveries) && o.epochIn(i.memory) == i.epoch && (i == r.by || talk(i, r.by)) {
 			return i
 		}
 	}
@@ -121,7 +118,7 @@ func (o *Oracle) handOver() {
 func (o *Oracle) listsEphemeral(now time.Time, m *member) string {
 	for _, e := range o.members {
 		if e.ephemeral() && e.view == nil && now.Sub(e.seen) > ephemeralGone &&
-			m.view.Peers[e.ids[0]] != "" && !m.view.Previous && now.Add(m.view.Clock).Sub(e.notAfter) > ephemeralGone {
+			m.view.Peers[e.ids[0]] != "" && now.Add(m.view.Clock).Sub(e.notAfter) > ephemeralGone {
 			return fmt.Sprintf("%v still lists the ephemeral %v as %s", m, e, m.view.Peers[e.ids[0]])
 		}
 	}
@@ -165,31 +162,16 @@ func (o *Oracle) unserved(now time.Time, m *member) Exclusion {
 	}) {
 		return Faulty
 	}
-	issuers := o.issuersOf(now, m)
-	switch expired := o.expired(now, m); {
-	case len(issuers) == 0:
+	if len(o.issuersOf(now, m)) == 0 {
 		return NoIssuer
-	case expired && (m.view.Previous || !slices.ContainsFunc(issuers, func(i *member) bool { return !i.view.Previous })):
-		return ExpiredOld
-	case expired && !slices.Contains(issuers, m) && !o.hasForwarder(now, m):
-		return NoForwarder
 	}
 	return ""
-}
-
-// hasForwarder reports whether a member has met a reachable gateway that takes a renewal request. The previous
-// release has no such request, and tells an expired member of no other gateway.
-func (o *Oracle) hasForwarder(now time.Time, m *member) bool {
-	return slices.ContainsFunc(o.running(), func(f *member) bool {
-		return f != m && f.view.Part == m.view.Part && !f.view.Previous && (m.dials(now, f) || f.dials(now, m))
-	})
 }
 
 // issuersOf returns the working issuers that a member can find through gateways that have met.
 func (o *Oracle) issuersOf(now time.Time, m *member) []*member {
 	group := o.group(m, func(a, b *member) bool {
-		return b.view.sound() && o.inGoodStanding(now, b, b.memory) && (a.dials(now, b) || b.dials(now, a)) &&
-			(!b.view.Previous || !o.expired(now, b))
+		return b.view.sound() && o.inGoodStanding(now, b, b.memory) && (a.dials(now, b) || b.dials(now, a))
 	})
 	known := knowledgeOf(group)
 	return slices.DeleteFunc(group, func(i *member) bool {
@@ -214,27 +196,16 @@ func (o *Oracle) notServed(now time.Time, m *member, known knowledge) string {
 		if other == m || other.leaf() || o.unserved(now, other) != "" || !slices.Contains(o.issuersOf(now, other), issuers[0]) {
 			continue
 		}
-		if o.displaced(m, other) || o.displaced(other, m) {
-			continue
-		}
 		if state := other.view.Peers[m.view.ID]; state != up {
 			return fmt.Sprintf("%v has %v as %q", other, m, state)
 		}
 		for _, c := range m.claims {
-			if got := other.view.Routes[c.prefix]; got == "" && o.owns(m, c, known) && (other.site != m.site || !other.view.Previous) {
+			if got := other.view.Routes[c.prefix]; got == "" && o.owns(m, c, known) {
 				return fmt.Sprintf("%v has no route to %v of %v", other, c.prefix, m)
 			}
 		}
 	}
 	return ""
-}
-
-// displaced reports whether a gateway of the previous release may give the name of m to a removed member that was
-// certified again after m had joined. That release orders the records of a name without regard to revocations.
-func (o *Oracle) displaced(m, at *member) bool {
-	return at.view.Previous && slices.ContainsFunc(o.members, func(old *member) bool {
-		return old != m && old.name == m.name && len(old.removals) > 0 && old.certificate > m.joined
-	})
 }
 
 // owns reports whether a claim is the only one on its prefix that can still count.
@@ -285,7 +256,7 @@ func (o *Oracle) mayHold(now time.Time, m *member, p netip.Prefix, group []*memb
 // count counts the checks and exclusions of a mesh that has converged.
 func (o *Oracle) count(now time.Time) {
 	for _, m := range o.running() {
-		if !m.view.Previous && m.view.sound() {
+		if m.view.sound() {
 			o.Checked[Bounded]++
 		}
 		if o.keepsLeases(now, m) && slices.ContainsFunc(o.members, (*member).ephemeral) {
@@ -300,9 +271,6 @@ func (o *Oracle) count(now time.Time) {
 		default:
 			o.Excluded[why]++
 		}
-		if slices.ContainsFunc(o.running(), func(at *member) bool { return at != m && o.displaced(m, at) }) {
-			o.Excluded[NameDisplaced]++
-		}
 		for _, gone := range o.running() {
 			switch {
 			case gone == m || len(gone.removals) == 0 || len(m.removals) > 0 || gone.view.Part != m.view.Part:
@@ -311,8 +279,6 @@ func (o *Oracle) count(now time.Time) {
 			case !m.view.accepts(gone.view.ID):
 			case gone.removedIn(o.connected(m)) && !gone.refusedIn(o.connected(m)):
 				o.Excluded[RemovalUndone]++
-			case m.view.Previous && gone.removedIn(o.connected(m)):
-				o.Excluded[RemovalPrevious]++
 			case now.Sub(gone.removals[0].at) > revocationLasts && gone.removedIn(o.heard):
 				o.Excluded[RemovalExpired]++
 			default:

@@ -7,32 +7,27 @@ type Exclusion string
 
 // The exclusions of Removal, Ownership, TicketUse and Bounded.
 const (
-	RemovalUnknown  Exclusion = "removal: no reachable gateway knows of it"
-	RemovalExpired  Exclusion = "removal: older than 13 months, and no reachable issuer has it in its ledger"
-	RemovalPrevious Exclusion = "removal: the previous release drops it after 30 days, or at a recovery"
-	RemovalUnsaved  Exclusion = "removal: a crash came before the retry of a failed write"
-	RemovalUndone   Exclusion = "removal: a recovery missed it, and no issuer can fetch it from the former one"
-	RemovalClock    Exclusion = "removal: a gateway never had the revocation, and its clock is set back before the certificate's end"
-	GrantUnknown    Exclusion = "prefix granted twice: no reachable issuer knew of the first grant"
-	GrantUndone     Exclusion = "grant or release: unknown to the gateway that ran a recovery, or not delivered by the previous release"
-	LeaseKept       Exclusion = "ephemeral members stay in a ledger: another issuer is missing, or its own key was replaced"
-	UseUnknown      Exclusion = "ticket: no reachable gateway knew of its use or cancellation"
+	RemovalUnknown Exclusion = "removal: no reachable gateway knows of it"
+	RemovalExpired Exclusion = "removal: older than 13 months, and no reachable issuer has it in its ledger"
+	RemovalUnsaved Exclusion = "removal: a crash came before the retry of a failed write"
+	RemovalUndone  Exclusion = "removal: a recovery missed it, and no issuer can fetch it from the former one"
+	RemovalClock   Exclusion = "removal: a gateway never had the revocation, and its clock is set back before the certificate's end"
+	GrantUnknown   Exclusion = "prefix granted twice: no reachable issuer knew of the first grant"
+	GrantUndone    Exclusion = "grant or release: unknown to the gateway that ran a recovery"
+	LeaseKept      Exclusion = "ephemeral members stay in a ledger: another issuer is missing, or its own key was replaced"
+	UseUnknown     Exclusion = "ticket: no reachable gateway knew of its use or cancellation"
 )
 
 // The exclusions of Renewal.
 const (
 	NoIssuer      Exclusion = "no issuer is reachable"
 	Faulty        Exclusion = "its disk is full, or its clock or its issuer's is wrong"
-	ExpiredOld    Exclusion = "expired, and it or every reachable issuer runs the previous release"
-	NoForwarder   Exclusion = "expired, and every reachable gateway that it has met runs the previous release"
 	AwayTooLong   Exclusion = "expired for more than a year"
 	FromTheFuture Exclusion = "certified by a clock that was more than four weeks ahead"
 	StoppedAhead  Exclusion = "stopped while its clock was far ahead: starts once the stored time is removed"
-	NameTwice     Exclusion = "its name was given twice by partitioned issuers, or a replaced issuer of the previous release renewed itself"
-	NameDisplaced Exclusion = "the previous release gives its name to a removed member with a later certificate"
+	NameTwice     Exclusion = "its name was given twice by partitioned issuers"
 	OldKeys       Exclusion = "restored from before its key rotation"
 	NotRecovered  Exclusion = "unknown to the gateway that ran a recovery"
-	RenewedBehind Exclusion = "the previous release ran a recovery, and did not know its latest certificate"
 	RotatedBehind Exclusion = "rotated its keys, and a recovery did not know the new ones"
 	StolenOffline Exclusion = "offline during a recovery with --stolen"
 	StolenBackup  Exclusion = "restored from before a recovery with --stolen"
@@ -54,10 +49,8 @@ const (
 	retention = 450 * day
 	// revocationLasts is how long gateways keep a revocation. After that only the issuers' ledgers have the removal.
 	revocationLasts = 395 * day
-	// previousRevocationLasts is that time in the previous release.
-	previousRevocationLasts = 30 * day
-	// overlap is how long a recovery leaves the old root CA key valid.
-	overlap = 30 * day
+	// lifetime is how long a certificate lasts.
+	lifetime = 30 * day
 	// writeRetry is how soon a failed write is repeated: after 5 s, and a short delay that merges writes.
 	writeRetry = 5100 * time.Millisecond
 	// ephemeralGone is how long after it has stopped an ephemeral member has disappeared.

@@ -5,20 +5,17 @@ import (
 	"slices"
 	"strings"
 	"time"
-
-	"github.com/planetmesh/planetmesh/lab/sim/trust/release"
 )
 
 // View is what a running gateway says, and its circumstances.
 type View struct {
-	release.Status
+	Status
 	Machine     int
 	Part        int               // its side of the partition
 	Clock       time.Duration     // the error of its wall clock
 	Files       map[string][]byte // its state
 	DiskFull    bool
 	WriteFailed time.Time // when a write last failed
-	Previous    bool      // it runs the previous release
 }
 
 // The values of overlay.PeerState that the oracle tells apart.
@@ -115,8 +112,6 @@ func (o *Oracle) StartFailed(now time.Time, v View, err error) {
 		o.Excluded[why]++
 	case !v.sound():
 		o.Excluded[Faulty]++
-	case v.Previous && o.expired(now, m):
-		o.Excluded[ExpiredOld]++
 	default:
 		o.fail(Renewal, "%v does not start: %v", m, err)
 	}
@@ -153,7 +148,7 @@ func (o *Oracle) Observe(now time.Time, views []View) {
 func (o *Oracle) expiredRevocations(now time.Time, k knowledge) (expired knowledge) {
 	for _, m := range o.members {
 		for _, r := range m.removals {
-			if k.has(r.fact) && now.Sub(r.at) > previousRevocationLasts {
+			if k.has(r.fact) && now.Sub(r.at) > lifetime {
 				expired = expired.with(r.fact)
 			}
 		}
@@ -177,7 +172,7 @@ func (o *Oracle) follow(now time.Time, m *member) {
 		}
 	}
 	m.learn(m.ran)
-	m.interrupted = m.interrupted || !m.seen.IsZero() && now.Sub(m.seen) > fresh || !v.clockRight() || v.Issuer && v.Previous
+	m.interrupted = m.interrupted || !m.seen.IsZero() && now.Sub(m.seen) > fresh || !v.clockRight()
 	m.issuer, m.latestClock = v.Issuer, later(m.latestClock, now.Add(v.Clock))
 	m.seen, m.issued, m.latestExpiry = now, m.issued || v.Issuer, later(m.latestExpiry, v.NotAfter)
 	if i := slices.Index(m.ids, v.ID); i < 0 {
@@ -189,10 +184,6 @@ func (o *Oracle) follow(now time.Time, m *member) {
 	}
 	if !v.NotAfter.Equal(m.notAfter) {
 		o.renewed(m)
-	}
-	if slices.ContainsFunc(o.recoveries, func(r recovery) bool { return r.previous }) &&
-		strings.Contains(strings.Join(v.Warnings, " "), "certificate was issued by another key") {
-		m.exclude(RenewedBehind)
 	}
 	if !v.Issuer {
 		foreign := o.ledger.minus(m.own)
@@ -208,10 +199,6 @@ func (o *Oracle) follow(now time.Time, m *member) {
 			v.Peers[other.ids[len(other.ids)-1]] == revoked {
 			m.memory = m.memory.with(other.removals[n-1].fact) // also after a command that failed
 		}
-	}
-	if v.Previous {
-		stale := o.droppedByPrevious(now)
-		m.memory, m.disk = m.memory.minus(stale), m.disk.minus(stale)
 	}
 }
 
@@ -230,10 +217,7 @@ func (o *Oracle) renewed(m *member) {
 	m.learn(m.certificate)
 	m.epoch = max(m.epoch, o.epochIn(known))
 	for _, next := range o.members[slices.Index(o.members, m)+1:] {
-		// An issuer of the previous release renews its own certificate if it lacks the ledger row of its successor,
-		// and that release does not revoke an issuer when it admits the successor.
-		overtakes := m.view.Issuer && m.view.Previous && next.byPrevious
-		if next.name == m.name && (!known.has(next.joined) || overtakes) && !slices.Contains(next.rivals, m) {
+		if next.name == m.name && !known.has(next.joined) && !slices.Contains(next.rivals, m) {
 			next.rivals = append(next.rivals, m)
 		}
 	}
@@ -258,18 +242,6 @@ func (m *member) showChange(c *claim, change fact) {
 		c.shownIn = m.certificate
 	}
 	m.show(change)
-}
-
-// droppedByPrevious returns the removals that a gateway of the previous release may have dropped.
-func (o *Oracle) droppedByPrevious(now time.Time) (stale knowledge) {
-	for _, m := range o.members {
-		for _, r := range m.removals {
-			if now.Sub(r.at) > previousRevocationLasts || len(o.recoveries) > 0 && o.recoveries[len(o.recoveries)-1].at.Sub(r.at) > -overlap {
-				stale = stale.with(r.fact)
-			}
-		}
-	}
-	return stale
 }
 
 // group returns the running gateways that a relation connects with m, directly or not.
@@ -302,7 +274,7 @@ func (o *Oracle) connected(m *member) knowledge { return knowledgeOf(o.group(m, 
 // unless they have only just become reachable.
 func (o *Oracle) reachable(issuer *member) knowledge {
 	k := issuer.memory
-	if issuer.view == nil || !issuer.view.sound() || issuer.view.Previous {
+	if issuer.view == nil || !issuer.view.sound() {
 		return k
 	}
 	for _, m := range o.running() {
@@ -326,9 +298,6 @@ func (o *Oracle) Converged(now time.Time) {
 		if m.settled = true; m.view.clockRight() {
 			m.late = m.late.union(o.expiredRevocations(now, learnt[m].minus(m.memory)))
 			m.memory = m.memory.union(learnt[m])
-		}
-		if m.view.Previous {
-			m.memory = m.memory.minus(o.droppedByPrevious(now))
 		}
 		if m.view.DiskFull {
 			continue

@@ -12,8 +12,6 @@ import (
 	"net/netip"
 	"slices"
 	"time"
-
-	"github.com/planetmesh/planetmesh/lab/sim/trust/release"
 )
 
 // Invariant is the name of a promise.
@@ -60,7 +58,7 @@ type Oracle struct {
 }
 
 // New returns the Oracle of a mesh whose founder is machine 0.
-func New(founder release.Identity) *Oracle {
+func New(founder Identity) *Oracle {
 	o := &Oracle{Checked: make(map[Invariant]int), Excluded: make(map[Exclusion]int), tickets: make(map[int]*ticket), acls: make(map[string]acl)}
 	o.add(0, founder)
 	return o
@@ -124,7 +122,7 @@ type member struct {
 	view         *View                 // nil: does not run
 	settled      bool                  // it has run, in the same partition, since the mesh last converged
 	seen         time.Time             // when it last ran
-	interrupted  bool                  // its pruning is delayed: it was off or partitioned for weeks, had a wrong clock, or issued with the previous release
+	interrupted  bool                  // its pruning is delayed: it was off or partitioned for weeks, or had a wrong clock
 	issuer       bool                  // when it last ran
 	issued       bool                  // it has been an issuer
 	witnessed    map[int]string        // the ACL that it has seen each machine enforce, since it last started
@@ -142,7 +140,6 @@ type member struct {
 	claims       []*claim
 	removals     []removal
 	rivals       []*member // that may keep its name
-	byPrevious   bool      // an issuer of the previous release has admitted it
 
 	excluded Exclusion // why nothing is promised to it any more
 }
@@ -152,12 +149,8 @@ func (m *member) String() string { return fmt.Sprintf("m%d (%s)", m.machine, m.n
 // learn adds a fact that is on the member's disk.
 func (m *member) learn(f fact) { m.memory, m.disk = m.memory.with(f), m.disk.with(f) }
 
-// dials reports whether m introduces itself to another member. It does so only at addresses that have answered. The
-// previous release drops an address with the expired record.
+// dials reports whether m introduces itself to another member. It does so only at addresses that have answered.
 func (m *member) dials(now time.Time, other *member) bool {
-	if m.view != nil && m.view.Previous {
-		return now.Sub(m.met[other]) < previousRevocationLasts
-	}
 	return now.Sub(m.met[other]) < grace
 }
 
@@ -178,18 +171,16 @@ type removal struct {
 	fact     fact
 	at       time.Time
 	by       *member // nil: not known
-	previous bool    // by ran the previous release, which keeps no tombstone
 	undoneIn int     // the number of the first recovery that has missed it; zero: none
 	fetched  bool    // an issuer of a later root CA has made a removal of its own from it
 }
 
 type recovery struct {
-	fact     fact
-	at       time.Time
-	stolen   bool
-	by       *member
-	previous bool  // it ran on the previous release
-	without  []int // the machines that it left out
+	fact    fact
+	at      time.Time
+	stolen  bool
+	by      *member
+	without []int // the machines that it left out
 }
 
 // claim is one grant of a prefix to a member.
@@ -202,7 +193,7 @@ type claim struct {
 }
 
 type ticket struct {
-	release.TicketRequest
+	TicketRequest
 	number    int
 	issuer    *member
 	expiry    time.Time
@@ -214,7 +205,7 @@ func (o *Oracle) member(machine int) *member {
 	return o.members[slices.IndexFunc(o.members, func(m *member) bool { return m.machine == machine })]
 }
 
-func (o *Oracle) add(machine int, id release.Identity) *member {
+func (o *Oracle) add(machine int, id Identity) *member {
 	m := &member{
 		machine: machine, name: id.Name, site: id.Site, ids: []string{id.ID}, notAfter: id.NotAfter, latestExpiry: id.NotAfter,
 		met: make(map[*member]time.Time), joined: o.newLedgerFact(), certificate: o.newFact(),

@@ -5,8 +5,6 @@ import (
 	"net/netip"
 	"testing"
 	"time"
-
-	"github.com/planetmesh/planetmesh/lab/sim/trust/release"
 )
 
 // mesh is three gateways a, b and c whose views the test writes; a is the issuer. All is well at first.
@@ -20,12 +18,12 @@ func prefix(n int) netip.Prefix {
 	return netip.PrefixFrom(netip.AddrFrom4([4]byte{10, byte(n), 0, 0}), 16)
 }
 
-func (m *mesh) identity(name string, n int) release.Identity {
-	return release.Identity{ID: name, Name: name, Site: name, Prefixes: []netip.Prefix{prefix(n)}, NotAfter: m.now.Add(30 * day)}
+func (m *mesh) identity(name string, n int) Identity {
+	return Identity{ID: name, Name: name, Site: name, Prefixes: []netip.Prefix{prefix(n)}, NotAfter: m.now.Add(30 * day)}
 }
 
 func (m *mesh) ticket(number int, name string, n int) {
-	m.TicketMade(0, number, release.TicketRequest{Site: name, Prefixes: []netip.Prefix{prefix(n)}}, m.now.Add(day))
+	m.TicketMade(0, number, TicketRequest{Site: name, Prefixes: []netip.Prefix{prefix(n)}}, m.now.Add(day))
 }
 
 func newMesh() *mesh {
@@ -38,7 +36,7 @@ func newMesh() *mesh {
 			m.ticket(i, name, i)
 			m.Joined(m.now, i, 0, i, id)
 		}
-		m.views = append(m.views, View{Machine: i, Status: release.Status{
+		m.views = append(m.views, View{Machine: i, Status: Status{
 			ID: name, Issuer: i == 0, NotAfter: id.NotAfter, Granted: id.Prefixes,
 			Peers:  map[string]string{"a": up, "b": up, "c": up},
 			Routes: map[netip.Prefix]string{prefix(0): "a", prefix(1): "b", prefix(2): "c"},
@@ -84,7 +82,7 @@ func (m *mesh) crashAfterFailedWrite(d time.Duration) {
 // recoverWithoutRemoval has b run a recovery that keeps c, whose removal only a knows. a then accepts c again.
 func (m *mesh) recoverWithoutRemoval(stolen bool) {
 	m.removeC(0)
-	m.Recovered(m.now, 1, release.Recovery{Members: []release.Member{{ID: "a"}, {ID: "b"}, {ID: "c"}}}, nil, stolen)
+	m.Recovered(m.now, 1, Recovery{Kept: []string{"a", "b", "c"}}, nil, stolen)
 	m.views[0].Peers["c"], m.views[0].Routes[prefix(2)] = up, "c"
 	m.views[0].Issuer, m.views[1].Issuer = false, true
 }
@@ -119,7 +117,7 @@ func TestOracleFindsEachViolationAndExcusesOnlyWhatNoGatewayCouldKnow(t *testing
 		{"a recovery from theft ignores a removal", func(m *mesh) { m.recoverWithoutRemoval(true) }, ""},
 		{"the former issuer is still behind a partition", func(m *mesh) { m.recoverWithoutRemoval(false); m.views[1].Part = 1 }, ""},
 		{"an issuer that has missed a recovery removes a member", func(m *mesh) {
-			m.Recovered(m.now, 1, release.Recovery{Members: []release.Member{{ID: "a"}, {ID: "b"}, {ID: "c"}}}, nil, false)
+			m.Recovered(m.now, 1, Recovery{Kept: []string{"a", "b", "c"}}, nil, false)
 			m.views[0].Issuer, m.views[1].Issuer = false, true
 			m.removeC()
 		}, Removal},
@@ -130,7 +128,7 @@ func TestOracleFindsEachViolationAndExcusesOnlyWhatNoGatewayCouldKnow(t *testing
 			m.views[1].Part, m.views[1].Peers["c"] = 1, up
 		}, Removal},
 		{"a gateway that missed a removal gets the certificate that followed a recovery from theft", func(m *mesh) {
-			m.Recovered(m.now, 0, release.Recovery{Members: []release.Member{{ID: "a"}, {ID: "b"}, {ID: "c"}}}, nil, true)
+			m.Recovered(m.now, 0, Recovery{Kept: []string{"a", "b", "c"}}, nil, true)
 			m.views[1].Part, m.views[1].Peers["c"] = 1, revoked // its certificate of the stolen CA
 			m.views[2].NotAfter = m.now.Add(31 * day)
 			m.Observe(m.now, m.views)
@@ -189,7 +187,7 @@ func TestOnlyABackupFromBeforeAStolenRecoveryIsExcluded(t *testing.T) {
 	for _, stolen := range []bool{false, true} {
 		m := newMesh()
 		before := m.Backup(1)
-		m.Recovered(m.now, 0, release.Recovery{Members: []release.Member{{ID: "b"}, {ID: "c"}}}, nil, stolen)
+		m.Recovered(m.now, 0, Recovery{Kept: []string{"b", "c"}}, nil, stolen)
 		after := m.Backup(1)
 		m.restore(1, before)
 		m.StartFailed(m.now, View{Machine: 1}, errors.New("revoked"))
@@ -198,42 +196,6 @@ func TestOnlyABackupFromBeforeAStolenRecoveryIsExcluded(t *testing.T) {
 		}
 		if m.restore(1, after); !m.InGoodStanding(m.now, 1) {
 			t.Errorf("stolen %v: a backup from after the recovery is excluded", stolen)
-		}
-	}
-}
-
-func TestAnExpiredMemberIsExcludedOnlyIfAllThatItHasMetRunThePreviousRelease(t *testing.T) {
-	for _, previous := range []bool{false, true} {
-		m := newMesh()
-		m.views[0].Previous, m.views[1].Issuer = previous, true
-		m.ticket(3, "d", 3)
-		id := m.identity("d", 3)
-		m.Joined(m.now, 3, 0, 3, id)
-		m.now = m.now.Add(40 * day)
-		for i := range m.views {
-			m.views[i].NotAfter = m.now.Add(30 * day)
-		}
-		m.views = append(m.views, View{Machine: 3, Status: release.Status{ID: "d", NotAfter: id.NotAfter, Granted: id.Prefixes}})
-		m.converge()
-		if (m.Violation() == nil) != previous || (m.Excluded[NoForwarder] == 1) != previous {
-			t.Errorf("previous %v: violation %v, exclusions %v", previous, m.Violation(), m.Excluded)
-		}
-	}
-}
-
-func TestAReplacedIssuerMayKeepItsNameOnlyIfBothIssuersRanThePreviousRelease(t *testing.T) {
-	for _, previous := range [][2]bool{{false, false}, {true, false}, {false, true}, {true, true}} {
-		m := newMesh()
-		m.views[0].Previous, m.views[2].Previous, m.views[2].Issuer = previous[0], previous[1], true
-		m.ticket(3, "c", 2)
-		id := m.identity("c", 2)
-		id.ID = "successor"
-		m.Joined(m.now, 3, 0, 3, id)
-		m.Converged(m.now)
-		m.views[2].NotAfter = m.now.Add(31 * day)
-		m.Observe(m.now, m.views)
-		if excluded := !m.InGoodStanding(m.now, 3); excluded != (previous[0] && previous[1]) {
-			t.Errorf("previous %v: the successor is excluded: %t", previous, excluded)
 		}
 	}
 }

@@ -5,13 +5,11 @@ import (
 	"net/netip"
 	"slices"
 	"time"
-
-	"github.com/planetmesh/planetmesh/lab/sim/trust/release"
 )
 
 // partner is a second organisation. It has one gateway, whose membership the oracle does not follow.
 type partner struct {
-	release.Identity
+	Identity
 	delegated  fact
 	recoveries int   // how many had run before the delegation
 	view       *View // nil: does not run
@@ -22,7 +20,7 @@ func (p *partner) has(prefix netip.Prefix) bool {
 }
 
 // Delegated records that the gateway of the second organisation has joined.
-func (o *Oracle) Delegated(at int, id release.Identity, ok bool) {
+func (o *Oracle) Delegated(at int, id Identity, ok bool) {
 	o.partner = &partner{Identity: id, delegated: o.newLedgerFact(), recoveries: len(o.recoveries)}
 	if ok {
 		o.member(at).learn(o.partner.delegated)
@@ -36,9 +34,9 @@ func (o *Oracle) ObservePartner(v *View) {
 	}
 }
 
-// seesPartner reports whether a gateway of the current release and that of the second organisation have each other up.
+// seesPartner reports whether a gateway and that of the second organisation have each other up.
 func (o *Oracle) seesPartner(m *member) bool {
-	return o.partner != nil && o.partner.view != nil && !m.view.Previous && connected(m.view, o.partner.view)
+	return o.partner != nil && o.partner.view != nil && connected(m.view, o.partner.view)
 }
 
 func connected(a, b *View) bool {
@@ -112,10 +110,10 @@ func (o *Oracle) outdated(have, later string) bool {
 	return false
 }
 
-// aclPeers returns the gateways of the current release that are connected with m, and to which the mesh owes service.
+// aclPeers returns the gateways that are connected with m, and to which the mesh owes service.
 func (o *Oracle) aclPeers(now time.Time, m *member) (peers []*View) {
 	for _, other := range o.running() {
-		if other != m && !m.view.Previous && !other.view.Previous && connected(m.view, other.view) && o.unserved(now, other) == "" {
+		if other != m && connected(m.view, other.view) && o.unserved(now, other) == "" {
 			peers = append(peers, other.view)
 		}
 	}
@@ -145,7 +143,7 @@ func (o *Oracle) witnessACLs(now time.Time) {
 		seen := make(map[int]string)
 		if o.unserved(now, m) == "" {
 			for _, peer := range o.aclPeers(now, m) {
-				if seen[peer.Machine] = peer.ACL.Text; peer.ACL != (release.ACL{}) {
+				if seen[peer.Machine] = peer.ACL.Text; peer.ACL != (HeldACL{}) {
 					o.Checked[ACL]++
 				}
 			}

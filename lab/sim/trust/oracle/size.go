@@ -18,7 +18,7 @@ const (
 
 // storesTooMuch describes what a running gateway should have deleted.
 func (o *Oracle) storesTooMuch(now time.Time, m *member) string {
-	if m.view.Previous || !m.view.sound() {
+	if !m.view.sound() {
 		return ""
 	}
 	files := maps.Clone(m.view.Files)

@@ -4,15 +4,29 @@ import (
 	"context"
 	"time"
 
-	"github.com/planetmesh/planetmesh/lab/sim/trust/release"
 	"github.com/planetmesh/planetmesh/lab/sim/trust/schedule"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // apply signs a document with a new ACL, and with all issuers as its signers.
 func (w *world) apply(m *machine) error {
 	w.oracle.Applies()
-	return w.signACL(m, func(ctx context.Context, g release.Gateway, text string) error {
-		return g.(release.Signer).Apply(ctx, text)
+	return w.signACL(m, func(ctx context.Context, g *core.Mesh, text string) error {
+		document, err := g.Trust().Document(ctx)
+		if err != nil {
+			return err
+		}
+		document.ACL, document.DefaultDeny = text, true
+		for _, name := range g.Status().Self.Issuers {
+			document.Issuers = append(document.Issuers, core.Signer{Gateway: name})
+		}
+		file := core.OrganisationFile{Document: document}
+		plan, err := g.Trust().PlanFile(ctx, file, core.FileOptions{})
+		if err != nil {
+			return err
+		}
+		_, err = g.Trust().ApplyFile(ctx, file, core.FileOptions{Reviewed: plan.ID})
+		return err
 	})
 }
 
@@ -20,8 +34,8 @@ func (w *world) apply(m *machine) error {
 func (w *world) revokeIssuer(m, of *machine) error {
 	w.crash(of)
 	of.destroyed = true
-	err := w.command(m, func(ctx context.Context, g release.Gateway) error {
-		return g.(release.Signer).RevokeIssuer(ctx, of.name)
+	err := w.command(m, func(ctx context.Context, g *core.Mesh) error {
+		return g.Trust().RevokeIssuer(ctx, of.name)
 	})
 	if err != nil {
 		w.oracle.Removed(time.Now(), m.number, of.number, nil, false)

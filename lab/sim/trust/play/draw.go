@@ -19,7 +19,6 @@ type drawer struct {
 	rand     *rand.Rand
 	budget   int // steps that are left
 	serial   int // of tickets, backups, sites and prefixes
-	mixed    bool
 	depth    int
 	commands []choice
 	episodes []choice
@@ -34,11 +33,10 @@ type choice struct {
 
 // draw runs about n random steps, and then lets the mesh recover from all faults.
 func draw(w *world, seed uint64, n int) {
-	d := &drawer{world: w, rand: rand.New(rand.NewPCG(seed, 2)), budget: n, mixed: w.machine(0).previous}
-	d.mixed = d.mixed || d.chance(8)
+	d := &drawer{world: w, rand: rand.New(rand.NewPCG(seed, 2)), budget: n}
 	d.commands = d.vary([]choice{
 		{4, d.admit}, {2, d.replace}, {6, d.removeOne}, {1, d.leaveOne}, {2, d.widen}, {4, d.handOver}, {2, d.appoint},
-		{3, d.rotate}, {3, d.recoverRoot}, {2, d.leak}, {2, d.reuse}, {3, d.pool}, {1, d.upgrade},
+		{3, d.rotate}, {3, d.recoverRoot}, {2, d.leak}, {2, d.reuse}, {3, d.pool},
 	})
 	d.episodes = d.vary([]choice{
 		{6, d.command}, {7, d.diskFault}, {6, d.rollBack}, {6, d.split}, {3, d.absence}, {2, d.wrongClock}, {3, d.idle}, {2, d.longPause},
@@ -55,7 +53,7 @@ func draw(w *world, seed uint64, n int) {
 	}
 	d.budget = n
 	d.scenario() // before other faults and a second issuer can hide its effect
-	if seed%2 == 0 && !d.mixed {
+	if seed%2 == 0 {
 		d.commands = append(d.commands, d.vary([]choice{{4, d.applyDocument}, {2, d.changeACL}})...)
 		d.episodes = append(d.episodes, d.vary([]choice{{3, d.depart}, {2, d.restoreOlderACL}})...)
 		left := d.budget
@@ -191,8 +189,8 @@ func (d *drawer) joinWith(t int, start bool) *machine {
 	for d.machines[n] != nil {
 		n++
 	}
-	s := schedule.Step{Op: schedule.Join, At: n, Ticket: t, Previous: d.mixed && d.chance(2) && !d.tickets[t].ephemeral, Hurry: start}
-	if d.chance(10) && !s.Previous {
+	s := schedule.Step{Op: schedule.Join, At: n, Ticket: t, Hurry: start}
+	if d.chance(10) {
 		d.step(schedule.Step{Op: oneOf(d, schedule.CrashAt, schedule.FailWrite), At: n, Write: 1 + d.rand.IntN(8)})
 	}
 	ok := d.step(s) || (!slices.Contains(d.used, t) || d.chance(4)) && d.step(s)
@@ -324,12 +322,6 @@ func (d *drawer) pool() {
 	}
 }
 
-func (d *drawer) upgrade() {
-	if !d.on(d.pick(func(m *machine) bool { return m.previous && m.runs() }), schedule.Upgrade) {
-		d.rotate()
-	}
-}
-
 // Episodes.
 
 // nested runs n commands or further episodes.
@@ -350,7 +342,7 @@ func (d *drawer) nested(n int) {
 // victim is a running machine; mostly an issuer.
 func (d *drawer) victim() *machine {
 	anyRole := d.chance(2)
-	return d.pick(func(m *machine) bool { return m.runs() && !m.previous && (anyRole || m.issues()) })
+	return d.pick(func(m *machine) bool { return m.runs() && (anyRole || m.issues()) })
 }
 
 func (d *drawer) diskFault() {
@@ -483,9 +475,6 @@ func (d *drawer) lose() { d.on(d.victim(), schedule.Destroy) }
 // repair is what an operator does between episodes to keep the mesh alive.
 func (d *drawer) repair() {
 	working := func(m *machine) bool { return m.runs() && d.good(m) }
-	for _, m := range d.all(func(m *machine) bool { return m.previous && d.good(m) && time.Now().After(m.status.NotAfter) }) {
-		d.on(m, schedule.Upgrade)
-	}
 	if d.chance(2) && len(d.all((*machine).runs)) < maxRunning {
 		d.on(d.pick((*machine).stopped), schedule.Start) // also one that was removed long ago
 	}

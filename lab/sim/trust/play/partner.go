@@ -5,8 +5,9 @@ import (
 	"fmt"
 	"net/netip"
 
-	"github.com/planetmesh/planetmesh/lab/sim/trust/release"
+	"github.com/planetmesh/planetmesh/lab/sim/trust/oracle"
 	"github.com/planetmesh/planetmesh/lab/sim/trust/schedule"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // delegate admits the second organisation, on the side of the partition where the issuer is.
@@ -14,11 +15,11 @@ func (w *world) delegate(at *machine) error {
 	prefixes, partner := []netip.Prefix{schedule.Prefix(schedule.PartnerPrefix)}, w.machine(schedule.Partner)
 	partner.part = at.part
 	w.repartition()
-	var id release.Identity
-	err := w.command(at, func(ctx context.Context, g release.Gateway) error {
-		t, err := g.Ticket(release.TicketRequest{Site: "partner", SitePrefix: "partner-", Prefixes: prefixes, TTL: schedule.Day})
+	var id oracle.Identity
+	err := w.command(at, func(ctx context.Context, g *core.Mesh) error {
+		t, err := g.Ticket(core.TicketRequest{Site: "partner", SitePrefix: "partner-", Prefixes: prefixes, TTL: schedule.Day})
 		if err == nil {
-			id, err = partner.release().Join(ctx, w.host(partner), t.Text, release.Identity{Name: "partner-gw", Site: "partner-main", Prefixes: prefixes})
+			id, err = w.enrol(ctx, partner, t, core.FirstGateway{Gateway: "partner-gw", Site: "partner-main", Prefixes: prefixes})
 		}
 		return err
 	})
@@ -31,14 +32,14 @@ func (w *world) delegate(at *machine) error {
 }
 
 func (w *world) setACL(m *machine) error {
-	return w.signACL(m, func(_ context.Context, g release.Gateway, text string) error { return g.SetACL(text) })
+	return w.signACL(m, func(_ context.Context, g *core.Mesh, text string) error { return g.Trust().SetPolicy(text) })
 }
 
 // signACL signs an ACL whose text no other ACL has.
-func (w *world) signACL(m *machine, sign func(ctx context.Context, g release.Gateway, text string) error) error {
+func (w *world) signACL(m *machine, sign func(ctx context.Context, g *core.Mesh, text string) error) error {
 	text := fmt.Sprintf("deny from any to any tcp %d\n", 1+len(w.result.Trace))
 	w.oracle.Signs(m.number, text)
-	err := w.command(m, func(ctx context.Context, g release.Gateway) error { return sign(ctx, g, text) })
+	err := w.command(m, func(ctx context.Context, g *core.Mesh) error { return sign(ctx, g, text) })
 	if err == nil {
 		w.observe()
 		w.oracle.Signed(m.number, text)
@@ -70,7 +71,7 @@ func (w *world) preparePartner(m *machine, s schedule.Step) func() error {
 // startPartner starts the gateway if it can start. Its membership is not the oracle's concern.
 func (w *world) startPartner() {
 	if m := w.machines[schedule.Partner]; m != nil && m.stopped() {
-		m.gateway, _ = m.release().Open(context.Background(), w.host(m))
+		m.gateway, _ = w.open(m)
 	}
 }
 
@@ -84,7 +85,7 @@ func (w *world) stopPartner() {
 
 func (w *world) observePartner() {
 	if m := w.machines[schedule.Partner]; m != nil && m.runs() {
-		m.status = m.gateway.Status()
+		m.status = statusOf(m.gateway)
 		w.oracle.ObservePartner(new(m.view()))
 	}
 }

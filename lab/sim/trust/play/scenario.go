@@ -14,7 +14,7 @@ func (d *drawer) scenario() {
 
 // joinDuringDiskFault presents a ticket while its issuer cannot write, and again after a crash of that issuer.
 func (d *drawer) joinDuringDiskFault() {
-	m, t := d.pick(func(m *machine) bool { return m.issues() && !m.previous }), d.next()
+	m, t := d.issuer(), d.next()
 	if !d.step(schedule.Step{Op: schedule.Ticket, At: m.number, Ticket: t, Site: d.next(), Prefix: d.prefix()}) {
 		return
 	}
@@ -30,7 +30,7 @@ func (d *drawer) joinDuringDiskFault() {
 // restarts with no peer to repeat the removal.
 func (d *drawer) removeDuringDiskFault() {
 	at := d.issuer()
-	m := d.pick(func(m *machine) bool { return m != at && m.runs() && !m.previous && d.good(m) })
+	m := d.pick(func(m *machine) bool { return m != at && m.runs() && d.good(m) })
 	of := d.pick(func(o *machine) bool { return o != at && o != m && d.good(o) })
 	if !d.step(schedule.Step{Op: schedule.FillDisk, At: m.number, Write: 1}) {
 		return
@@ -46,7 +46,7 @@ func (d *drawer) removeDuringDiskFault() {
 
 // restoreAfterChanges restores an issuer from before a release and a key rotation, and waits until renewals are due.
 func (d *drawer) restoreAfterChanges() {
-	m, b := d.pick(func(m *machine) bool { return m.issues() && !m.previous }), d.next()
+	m, b := d.issuer(), d.next()
 	if !d.step(schedule.Step{Op: schedule.Backup, At: m.number, Backup: b}) {
 		return
 	}

@@ -8,8 +8,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/planetmesh/planetmesh/lab/sim/trust/release"
+	"github.com/planetmesh/planetmesh/lab/sim/trust/oracle"
 	"github.com/planetmesh/planetmesh/lab/sim/trust/schedule"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // commandTimeout bounds a command, in virtual time.
@@ -32,20 +33,20 @@ func (w *world) prepare(s schedule.Step) func() error {
 	}
 	switch s.Op {
 	case schedule.Delegate:
-		return when(m.issues() && !m.previous && !w.machine(schedule.Partner).joined(), func() error { return w.delegate(m) })
+		return when(m.issues() && !w.machine(schedule.Partner).joined(), func() error { return w.delegate(m) })
 	case schedule.SetACL:
 		return when(m.issues(), func() error { return w.setACL(m) })
 	case schedule.Apply:
-		return when(m.issues() && !m.previous, func() error { return w.apply(m) })
+		return when(m.issues(), func() error { return w.apply(m) })
 	case schedule.RevokeIssuer:
-		applies := m != of && m.issues() && of.issues() && !m.previous && w.oracle.HasHeardAll(m.number, of.number)
+		applies := m != of && m.issues() && of.issues() && w.oracle.HasHeardAll(m.number, of.number)
 		return when(applies, func() error { return w.revokeIssuer(m, of) })
 	case schedule.Ticket, schedule.Pool:
-		return when(m.issues() && t == nil && (s.Op == schedule.Ticket || !m.previous), func() error { return w.makeTicket(m, s) })
+		return when(m.issues() && t == nil, func() error { return w.makeTicket(m, s) })
 	case schedule.Cancel:
 		return when(t != nil && t.issuer == m && m.issues(), func() error { return w.cancel(m, s.Ticket) })
 	case schedule.Join:
-		return when(t != nil && !m.joined() && !(s.Previous && t.ephemeral), func() error { return w.join(m, s) })
+		return when(t != nil && !m.joined(), func() error { return w.join(m, s) })
 	case schedule.Remove:
 		return when(m.issues() && of.joined() && !of.ephemeral, func() error { return w.remove(m, of) })
 	case schedule.Widen, schedule.Narrow:
@@ -54,12 +55,12 @@ func (w *world) prepare(s schedule.Step) func() error {
 		return when(m.runs(), func() error { return w.leave(m) })
 	case schedule.Appoint:
 		return when(m.issues() && of.joined(), func() error {
-			return w.command(m, func(ctx context.Context, g release.Gateway) error { return g.AddIssuer(ctx, of.name) })
+			return w.command(m, func(ctx context.Context, g *core.Mesh) error { return g.Trust().AddIssuer(ctx, of.name) })
 		})
 	case schedule.Rotate:
 		return when(m.runs(), func() error {
 			w.oracle.Rotates(m.number)
-			err := w.command(m, func(ctx context.Context, g release.Gateway) error { return g.Rotate(ctx) })
+			err := w.command(m, func(ctx context.Context, g *core.Mesh) error { return g.Trust().Rotate(ctx) })
 			if err == nil {
 				w.oracle.Rotated(m.number)
 			}
@@ -76,8 +77,6 @@ func (w *world) prepare(s schedule.Step) func() error {
 		return always(m.runs(), func() { w.crash(m); m.destroyed = m.ephemeral })
 	case schedule.Destroy:
 		return always(m.joined(), func() { w.crash(m); m.destroyed = true })
-	case schedule.Upgrade:
-		return when(m.previous && m.joined(), func() error { w.stop(m); m.previous = false; return w.start(m) })
 	case schedule.Backup:
 		return always(m.joined() && !m.ephemeral, func() { w.backups[s.Backup] = backup{m, m.disk.snapshot(), w.oracle.Backup(m.number)} })
 	case schedule.Partition, schedule.Heal:
@@ -86,23 +85,20 @@ func (w *world) prepare(s schedule.Step) func() error {
 		return always(true, func() { w.wait(s.For) })
 	case schedule.Pause:
 		return always(true, func() { w.pause(s.For) })
-	}
-	// The previous release has known defects under the faults below, so its machines do not get them.
-	switch s.Op {
 	case schedule.Restore:
-		return when(w.backups[s.Backup].of == m && !m.previous, func() error { return w.restore(m, w.backups[s.Backup]) })
+		return when(w.backups[s.Backup].of == m, func() error { return w.restore(m, w.backups[s.Backup]) })
 	case schedule.CrashAt, schedule.FailWrite, schedule.FillDisk:
-		return always(!m.previous, func() { m.disk.arm(s.Op, s.Write) })
+		return always(true, func() { m.disk.arm(s.Op, s.Write) })
 	case schedule.FreeDisk:
-		return always(!m.previous, func() { m.disk.arm("", 0) })
+		return always(true, func() { m.disk.arm("", 0) })
 	case schedule.Clock:
-		return always(!m.previous && m.clock.Load() != int64(s.For), func() { m.clock.Store(int64(s.For)) })
+		return always(m.clock.Load() != int64(s.For), func() { m.clock.Store(int64(s.For)) })
 	}
 	return nil
 }
 
 // command runs a command on a machine. If the machine crashes meanwhile, the operator sees no result.
-func (w *world) command(m *machine, run func(context.Context, release.Gateway) error) error {
+func (w *world) command(m *machine, run func(context.Context, *core.Mesh) error) error {
 	ctx, cancel := context.WithTimeout(context.Background(), commandTimeout)
 	defer cancel()
 	err := run(ctx, m.gateway)
@@ -112,26 +108,51 @@ func (w *world) command(m *machine, run func(context.Context, release.Gateway) e
 	return err
 }
 
+// asIssuer is command for the methods of the issuer.
+func (w *world) asIssuer(m *machine, run func(context.Context, *core.Issuer) error) error {
+	return w.command(m, func(ctx context.Context, g *core.Mesh) error {
+		issuer, err := g.Issuer()
+		if err != nil {
+			return err
+		}
+		return run(ctx, issuer)
+	})
+}
+
 func (w *world) makeTicket(m *machine, s schedule.Step) error {
 	name := schedule.SiteName(s.Site)
-	req := release.TicketRequest{Site: name, Gateway: name, Prefixes: []netip.Prefix{schedule.Prefix(s.Prefix)}, TTL: 20 * schedule.Day}
+	req := core.TicketRequest{Site: name, Gateway: name, Prefixes: []netip.Prefix{schedule.Prefix(s.Prefix)}, TTL: 20 * schedule.Day}
 	if s.Op == schedule.Pool {
 		req.Prefixes, req.Pool, req.Uses, req.Ephemeral, req.Leaf = nil, schedule.Prefix(s.Prefix), s.Uses, s.Ephemeral, s.Leaf
 	}
 	t := &ticket{issuer: m, ephemeral: s.Ephemeral}
-	err := w.command(m, func(_ context.Context, g release.Gateway) (err error) {
-		t.Ticket, err = g.Ticket(req)
-		return err
+	err := w.asIssuer(m, func(_ context.Context, issuer *core.Issuer) (err error) {
+		before := issuer.Tickets()
+		if t.Ticket, err = m.gateway.Ticket(req); err != nil {
+			return err
+		}
+		for _, listed := range issuer.Tickets() {
+			if listed.Site == name && !slices.ContainsFunc(before, func(b core.TicketStatus) bool { return b.ID == listed.ID }) {
+				t.id = listed.ID
+			}
+		}
+		return nil
 	})
 	if err == nil {
 		w.tickets[s.Ticket] = t
-		w.oracle.TicketMade(m.number, s.Ticket, req, t.Expiry)
+		allows := oracle.TicketRequest{
+			Site: name, Prefixes: req.Prefixes, Pool: req.Pool, Uses: req.Uses, Ephemeral: req.Ephemeral, Leaf: req.Leaf,
+		}
+		w.oracle.TicketMade(m.number, s.Ticket, allows, t.Expiry())
 	}
 	return err
 }
 
 func (w *world) cancel(m *machine, number int) error {
-	err := w.command(m, func(_ context.Context, g release.Gateway) error { return g.Cancel(w.tickets[number].ID) })
+	err := w.asIssuer(m, func(_ context.Context, issuer *core.Issuer) error {
+		_, err := issuer.Cancel(w.tickets[number].id)
+		return err
+	})
 	w.oracle.Cancelled(m.number, number, err == nil)
 	return err
 }
@@ -139,14 +160,11 @@ func (w *world) cancel(m *machine, number int) error {
 // join enrols a machine, on the side of the partition where the ticket's issuer is. It does not start it.
 func (w *world) join(m *machine, s schedule.Step) error {
 	t := w.tickets[s.Ticket]
-	if len(m.disk.snapshot()) == 0 {
-		w.install(m, s.Previous)
-	}
 	m.part = t.issuer.part
 	w.repartition()
 	ctx, cancel := context.WithTimeout(context.Background(), commandTimeout)
 	defer cancel()
-	id, err := m.release().Join(ctx, w.host(m), t.Text, release.Identity{})
+	id, err := w.enrol(ctx, m, t.Ticket, core.FirstGateway{})
 	if w.reap(); err != nil {
 		return err
 	}
@@ -168,33 +186,50 @@ func (w *world) admitter(m *machine, t *ticket) *machine {
 
 func (w *world) remove(m, of *machine) error {
 	var gateways, tickets []string
-	err := w.command(m, func(_ context.Context, g release.Gateway) (err error) {
-		gateways, tickets, err = g.Remove(of.name)
+	err := w.asIssuer(m, func(_ context.Context, issuer *core.Issuer) error {
+		r, err := issuer.Remove(of.name)
+		gateways = idsOf(r.Members)
+		for _, t := range r.Tickets {
+			tickets = append(tickets, t.ID)
+		}
 		return err
 	})
 	w.oracle.Removed(time.Now(), m.number, of.number, gateways, err == nil)
 	for number, t := range w.tickets {
-		if slices.Contains(tickets, t.ID) {
+		if slices.Contains(tickets, t.id) {
 			w.oracle.Cancelled(m.number, number, err == nil)
 		}
 	}
 	return err
 }
 
+func idsOf(members []core.Member) (ids []string) {
+	for _, m := range members {
+		ids = append(ids, m.ID)
+	}
+	return ids
+}
+
 func (w *world) changeGrant(m, of *machine, s schedule.Step) error {
 	p := schedule.Prefix(s.Prefix)
 	if s.Op == schedule.Narrow {
-		err := w.command(m, func(ctx context.Context, g release.Gateway) error { return g.Narrow(ctx, of.name, p) })
+		err := w.asIssuer(m, func(ctx context.Context, issuer *core.Issuer) error {
+			_, err := issuer.Narrow(ctx, of.name, []netip.Prefix{p})
+			return err
+		})
 		w.oracle.Narrowed(m.number, of.number, p, err == nil)
 		return err
 	}
-	err := w.command(m, func(ctx context.Context, g release.Gateway) error { return g.Widen(ctx, of.name, p) })
+	err := w.command(m, func(ctx context.Context, g *core.Mesh) error {
+		_, err := g.WidenGrant(ctx, core.WidenRequest{Gateway: of.name, Prefixes: []netip.Prefix{p}})
+		return err
+	})
 	w.oracle.Widened(time.Now(), m.number, of.number, p, err == nil)
 	return err
 }
 
 func (w *world) leave(m *machine) error {
-	err := w.command(m, func(ctx context.Context, g release.Gateway) error { return g.Leave(ctx) })
+	err := w.command(m, func(ctx context.Context, g *core.Mesh) error { return g.Trust().Leave(ctx) })
 	w.oracle.Left(time.Now(), m.number, err == nil)
 	return err
 }
@@ -202,14 +237,14 @@ func (w *world) leave(m *machine) error {
 // recover replaces the root CA key. After an error the operator repairs the disk, restarts the gateway, and finds
 // out whether the new secret is the valid one: a second recovery with the old one would split the mesh.
 func (w *world) recover(m *machine, s schedule.Step) error {
-	req := release.RecoverRequest{Secret: w.secret, Next: m.release().NewRecoverySecret(), Stolen: s.Stolen, KeepIssuers: s.KeepIssuers}
+	req := core.RecoverRequest{Secret: w.secret, Next: core.NewRecoverySecret(), Stolen: s.Stolen, KeepIssuers: s.KeepIssuers}
 	for _, n := range s.Without {
 		req.Without = append(req.Without, w.machine(n).name)
 	}
-	var plan, done release.Recovery
-	attempt := func(req release.RecoverRequest, r *release.Recovery) error {
-		return w.command(m, func(ctx context.Context, g release.Gateway) (err error) {
-			*r, err = g.Recover(ctx, req)
+	var plan, done core.Recovery
+	attempt := func(req core.RecoverRequest, r *core.Recovery) error {
+		return w.command(m, func(ctx context.Context, g *core.Mesh) (err error) {
+			*r, err = g.Trust().Recover(ctx, req)
 			return err
 		})
 	}
@@ -221,7 +256,7 @@ func (w *world) recover(m *machine, s schedule.Step) error {
 	if plan.Behind = done.Behind; err != nil {
 		w.crash(m)
 		m.disk.arm("", 0)
-		if failed := w.start(m); failed != nil || attempt(release.RecoverRequest{Secret: req.Next}, &done) != nil {
+		if failed := w.start(m); failed != nil || attempt(core.RecoverRequest{Secret: req.Next}, &done) != nil {
 			return cmp.Or(failed, err)
 		}
 		for _, other := range w.all((*machine).joined) {
@@ -229,7 +264,7 @@ func (w *world) recover(m *machine, s schedule.Step) error {
 		}
 	}
 	w.secret = req.Next
-	w.oracle.Recovered(time.Now(), m.number, plan, s.Without, s.Stolen)
+	w.oracle.Recovered(time.Now(), m.number, oracle.Recovery{Kept: idsOf(plan.Members), Behind: plan.Behind}, s.Without, s.Stolen)
 	return err
 }
 

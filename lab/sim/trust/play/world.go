@@ -1,5 +1,5 @@
-// Package play runs one schedule of the membership simulator: whole gateways without a data path, through the
-// public API, on a network and disks in memory, in a testing/synctest bubble.
+// Package play runs one schedule of the membership simulator: whole gateways without a data path, through
+// package core, on a network and disks in memory, in a testing/synctest bubble.
 package play
 
 import (
@@ -15,10 +15,8 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/lab/sim/trust/oracle"
-	"github.com/planetmesh/planetmesh/lab/sim/trust/release"
-	"github.com/planetmesh/planetmesh/lab/sim/trust/release/current"
-	"github.com/planetmesh/planetmesh/lab/sim/trust/release/previous"
 	"github.com/planetmesh/planetmesh/lab/sim/trust/schedule"
+	"github.com/planetmesh/planetmesh/overlay/core"
 	"github.com/planetmesh/planetmesh/overlay/overlaytest"
 )
 
@@ -32,7 +30,7 @@ type world struct {
 	machines map[int]*machine
 	tickets  map[int]*ticket
 	backups  map[int]backup
-	secret   string // for the next recovery
+	secret   core.Secret // for the next recovery
 	result   schedule.Result
 }
 
@@ -42,16 +40,16 @@ type machine struct {
 	disk      *disk
 	clock     atomic.Int64 // its error in nanoseconds
 	part      int
-	previous  bool
 	name      string // empty until it has joined
 	ephemeral bool
 	destroyed bool
-	gateway   release.Gateway // nil: does not run
-	status    release.Status  // the last one
+	gateway   *core.Mesh    // nil: does not run
+	status    oracle.Status // the last one
 }
 
 type ticket struct {
-	release.Ticket
+	core.Ticket
+	id        string
 	issuer    *machine
 	ephemeral bool
 }
@@ -71,11 +69,11 @@ func Run(s schedule.Schedule, log *slog.Logger) (schedule.Result, error) {
 		network:  overlaytest.NewNetwork(overlaytest.Options{Link: overlaytest.Link{Delay: 5 * time.Millisecond}, Seed: s.Seed}),
 		machines: make(map[int]*machine), tickets: make(map[int]*ticket), backups: make(map[int]backup),
 		result: schedule.Result{
-			Schedule: schedule.Schedule{Seed: s.Seed, Previous: s.Previous},
+			Schedule: schedule.Schedule{Seed: s.Seed},
 			Tried:    make(map[schedule.Op]int), Worked: make(map[schedule.Op]int),
 		},
 	}
-	if err := w.found(s.Previous); err != nil {
+	if err := w.found(); err != nil {
 		return schedule.Result{}, err
 	}
 	for _, step := range s.Steps {
@@ -89,14 +87,15 @@ func Run(s schedule.Schedule, log *slog.Logger) (schedule.Result, error) {
 	return w.result, nil
 }
 
-func (w *world) found(previous bool) error {
+func (w *world) found() error {
 	m := w.machine(0)
-	w.install(m, previous)
-	id, secret, err := m.release().Init(w.host(m), schedule.SiteName(0), schedule.Prefix(0))
+	name, prefixes := schedule.SiteName(0), []netip.Prefix{schedule.Prefix(0)}
+	r, err := core.Init(m.disk.mount(), core.InitRequest{Mesh: "sim", Site: name, Gateway: name, Prefixes: prefixes, Now: m.now})
 	if err != nil {
 		return fmt.Errorf("create the mesh: %w", err)
 	}
-	m.name, w.secret, w.oracle = id.Name, secret, oracle.New(id)
+	m.name, w.secret = name, r.Recovery
+	w.oracle = oracle.New(oracle.Identity{ID: r.GatewayID.String(), Name: r.Gateway, Site: r.Site, Prefixes: prefixes})
 	return w.start(m)
 }
 
@@ -107,14 +106,6 @@ func (w *world) machine(n int) *machine {
 		w.machines[n] = &machine{number: n, host: host, disk: &disk{powerOff: host.Crash, files: make(map[string][]byte), hits: w.result.Worked}}
 	}
 	return w.machines[n]
-}
-
-func (w *world) install(m *machine, previous bool) {
-	if m.previous = previous; previous {
-		m.disk.arm("", 0)
-		m.clock.Store(0)
-		w.result.Previous++
-	}
 }
 
 // all returns the machines of the founder's organisation that match, in the order of their numbers.
@@ -132,35 +123,59 @@ func (m *machine) runs() bool    { return m.gateway != nil }
 func (m *machine) issues() bool  { return m.runs() && m.status.Issuer }
 func (m *machine) stopped() bool { return m.joined() && !m.runs() && !m.destroyed }
 
-func (m *machine) release() release.Release {
-	if m.previous {
-		return previous.Release()
+// now is the wall clock of the machine.
+func (m *machine) now() time.Time { return time.Now().Add(time.Duration(m.clock.Load())) }
+
+func (w *world) logger(m *machine) *slog.Logger {
+	if w.log == nil {
+		return nil
 	}
-	return current.Release()
+	return w.log.With("machine", m.number)
 }
 
-// host returns what a new process of a machine works with.
-func (w *world) host(m *machine) release.Host {
-	h := release.Host{
-		Store: m.disk.mount(), ListenPacket: m.host.ListenPacket, LocalAddrs: m.host.Addrs,
-		Now: func() time.Time { return time.Now().Add(time.Duration(m.clock.Load())) },
+// open starts a new process on a machine.
+func (w *world) open(m *machine) (*core.Mesh, error) {
+	return core.Open(context.Background(), core.Config{
+		Store: m.disk.mount(), Device: core.DeviceNone, Port: core.DefaultPort,
+		ListenPacket: m.host.ListenPacket, LocalAddrs: m.host.Addrs, Now: m.now, Logger: w.logger(m),
+	})
+}
+
+// enrol redeems a ticket on a machine. With the ticket of an organisation, first has the site and the prefixes.
+func (w *world) enrol(ctx context.Context, m *machine, t core.Ticket, first core.FirstGateway) (oracle.Identity, error) {
+	options := core.JoinOptions{ListenPacket: m.host.ListenPacket, Now: m.now, Logger: w.logger(m), First: first}
+	r, err := core.Join(ctx, m.disk.mount(), t, options)
+	return oracle.Identity{ID: r.GatewayID.String(), Name: r.Gateway, Site: r.Site, Prefixes: r.Prefixes, NotAfter: r.NotAfter}, err
+}
+
+func statusOf(g *core.Mesh) oracle.Status {
+	s, policy := g.Status(), g.Trust().Policy()
+	out := oracle.Status{
+		ID: s.Self.ID, Issuer: s.Self.Issuer, NotAfter: s.Self.NotAfter, Granted: s.Self.Granted, Warnings: s.Warnings,
+		ACL: oracle.HeldACL{Text: policy.Text, Missing: policy.Missing}, Signers: policy.Signers,
+		Peers: make(map[string]string), Routes: make(map[netip.Prefix]string),
 	}
-	if w.log != nil {
-		h.Logger = w.log.With("machine", m.number)
+	for _, p := range s.Peers {
+		out.Peers[p.ID] = string(p.State)
 	}
-	return h
+	for _, r := range s.Routes {
+		if _, taken := out.Routes[r.Prefix]; !taken || !r.Local {
+			out.Routes[r.Prefix] = r.Gateway
+		}
+	}
+	return out
 }
 
 func (m *machine) view() oracle.View {
 	full, _ := m.disk.state()
 	return oracle.View{
 		Status: m.status, Machine: m.number, Part: m.part, Clock: time.Duration(m.clock.Load()),
-		Files: m.disk.snapshot(), DiskFull: full, WriteFailed: m.disk.lastFailure(), Previous: m.previous,
+		Files: m.disk.snapshot(), DiskFull: full, WriteFailed: m.disk.lastFailure(),
 	}
 }
 
 func (w *world) start(m *machine) error {
-	g, err := m.release().Open(context.Background(), w.host(m))
+	g, err := w.open(m)
 	if _, crashed := m.disk.state(); err != nil && crashed {
 		return err
 	}
@@ -168,7 +183,7 @@ func (w *world) start(m *machine) error {
 		if w.oracle.MayRemoveTime(time.Now(), m.view(), err) {
 			m.disk.remove("time")
 		}
-		if g, err = m.release().Open(context.Background(), w.host(m)); err != nil { // a single write may have failed
+		if g, err = w.open(m); err != nil { // a single write may have failed
 			w.oracle.StartFailed(time.Now(), m.view(), err)
 			return err
 		}
@@ -216,7 +231,7 @@ func (w *world) observe() {
 			w.stop(m)
 			ended = append(ended, m)
 		default:
-			m.status = m.gateway.Status()
+			m.status = statusOf(m.gateway)
 			views = append(views, m.view())
 		}
 	}
@@ -273,5 +288,5 @@ var (
 	// immediate are the steps after which there is nothing to wait for.
 	immediate = append([]schedule.Op{schedule.Backup, schedule.Stop, schedule.Crash, schedule.Destroy, schedule.Wait}, diskFaults...)
 	// reconnecting are the steps after which gateways may have to catch up by their periodic work.
-	reconnecting = []schedule.Op{schedule.Heal, schedule.Partition, schedule.Start, schedule.Restore, schedule.Upgrade, schedule.FreeDisk, schedule.Clock, schedule.Pause}
+	reconnecting = []schedule.Op{schedule.Heal, schedule.Partition, schedule.Start, schedule.Restore, schedule.FreeDisk, schedule.Clock, schedule.Pause}
 )

@@ -17,7 +17,6 @@ type Result struct {
 	// Tried counts the steps, and Worked the commands that succeeded and the faults that hit.
 	Tried    map[Op]int               `json:"tried"`
 	Worked   map[Op]int               `json:"worked"`
-	Previous int                      `json:"previous"` // machines that ran the previous release
 	Checked  map[oracle.Invariant]int `json:"checked"`
 	Excluded map[oracle.Exclusion]int `json:"excluded"`
 }

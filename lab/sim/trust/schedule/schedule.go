@@ -11,8 +11,6 @@ import (
 // Schedule is a history of one mesh. It begins with the founder, m0, running alone.
 type Schedule struct {
 	Seed uint64 `json:"seed"`
-	// Previous says that the founder runs the previous release.
-	Previous bool `json:"previous,omitempty"`
 	// Draw is how many steps are drawn from Seed during the run, in place of Steps.
 	Draw  int    `json:"draw,omitempty"`
 	Steps []Step `json:"steps"`
@@ -36,7 +34,6 @@ const (
 	Recover Op = "recover" // replace the root CA key
 	Start   Op = "start"
 	Stop    Op = "stop"
-	Upgrade Op = "upgrade" // restart with the current release
 	Backup  Op = "backup"
 
 	Delegate Op = "delegate" // the range PartnerPrefix to an organisation, whose gateway Partner joins and starts
@@ -79,8 +76,7 @@ type Step struct {
 	Without []int         `json:"without,omitempty"` // the members that a recovery revokes
 
 	Ephemeral   bool `json:"ephemeral,omitempty"`
-	Leaf        bool `json:"leaf,omitempty"`     // with Ephemeral
-	Previous    bool `json:"previous,omitempty"` // the joining machine runs the previous release
+	Leaf        bool `json:"leaf,omitempty"` // with Ephemeral
 	Stolen      bool `json:"stolen,omitempty"`
 	KeepIssuers bool `json:"keepIssuers,omitempty"`
 	// Hurry lets the next step follow at once, before the mesh has converged.
@@ -136,7 +132,7 @@ func (s Step) String() string {
 		set  bool
 		text string
 	}{
-		{len(s.Without) > 0, "without" + machines(s.Without)}, {s.Ephemeral, "ephemeral"}, {s.Leaf, "leaves"}, {s.Previous, "previous release"},
+		{len(s.Without) > 0, "without" + machines(s.Without)}, {s.Ephemeral, "ephemeral"}, {s.Leaf, "leaves"},
 		{s.Stolen, "stolen"}, {s.KeepIssuers, "keep issuers"}, {s.Hurry, "and at once"},
 	} {
 		if option.set {
