@@ -38,15 +38,9 @@
 //
 // # Terms
 //
-//   - A record is the signed message in which a gateway publishes its endpoints and routes. A newer record of a gateway
-//     supersedes the older records. Gateways spread records by gossip (hashicorp/memberlist), and repair gaps in
-//     anti-entropy exchanges over streams.
 //   - The view of a gateway is the records that it holds, and the routes that it derives from them.
-//   - The grant of a gateway is the prefixes that its certificate allows it to announce.
-//   - A ticket is the token with which a new gateway joins the mesh.
 //   - A gateway lies while [World.Lie] makes it attack the other gateways.
 //   - A large world has more than 64 gateways, and simplifies the simulation to save CPU time.
-//   - A planet is a trace of the latency, loss and bandwidth between sites. [Network.SetDistances] applies its links.
 //
 // # Reproducibility
 //

@@ -19,10 +19,7 @@
 //
 // # Terms
 //
-//   - An entry is one item of the lists openvpn and wireguard in the configuration.
 //   - An endpoint is the running tunnel software of a link, with its socket. It is not a remote address.
-//   - The granted prefixes are those that this gateway's certificate allows it to announce.
-//   - A route set is a named list of routes that a program or an operator adds while meshd runs.
 //   - The pool of a server is the subnet of its clients' addresses. A lease is a client's dynamic address in the pool.
 //   - A server pushes routes to a client when the client connects. A server joins the mesh if it pushes the mesh's routes.
 //   - A generated key is a WireGuard key that meshd creates and stores, because the entry does not give that key.

@@ -10,27 +10,6 @@
 //   - when (output.go) returns a text if a condition holds, and "" otherwise.
 //   - abbreviate (output.go) joins names for a message, and printable replaces control characters in text from other machines.
 //   - text and styled (table.go) return a cell of a table. A column whose title begins with ">" is aligned to the right.
-//
-// These terms recur:
-//
-//	authority        the root CA; a multi-party root CA has several offline keys, of which a majority must sign
-//	organisation     a part of the mesh with its own address ranges, issuers and ACL
-//	founder          the gateway that ran meshd init; its organisation has the name "" unless the root CA is multi-party
-//	member           a gateway with a valid certificate; Self.Excluded is set once this gateway was removed or replaced
-//	issuer           a gateway with an issuing key, the key of an intermediate CA; it admits, renews and revokes members
-//	grant            the prefixes and roles (relay, exit, DNS domains) in a gateway's certificate
-//	ticket           a join token; its field Uses is zero if it is for one gateway, and otherwise the ticket is reusable
-//	pool             a prefix from which a reusable ticket grants one address to each gateway
-//	ephemeral        said of a gateway that is a member only while it runs
-//	leaf             an ephemeral member without a TUN interface, which connects to other members on demand
-//	policy           the signed ACL of an organisation
-//	document         an organisation's signed ACL, default verdict, imports (routes and domains accepted from others) and signers
-//	signer           an issuer that may sign the document; an organisation without a document has no signers
-//	strict gateway   a gateway that denies other organisations by default, and may refuse an ACL from a new issuer
-//	attachment       a router, phone or laptop that connects to one gateway by OpenVPN or plain WireGuard
-//	route set        named routes that are added to the running gateway, beside those in its configuration
-//	finding          the result of a health check; it is a warning, or with Note set only a remark
-//	planet           a description of the links between sites over time (delay, loss, rate), for WAN emulation
 package command
 
 import (

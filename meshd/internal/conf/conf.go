@@ -11,8 +11,6 @@
 //
 // Terms:
 //
-//   - grant: the prefixes that the gateway's certificate lets it announce. This package does not see the certificate.
-//   - issuer: a gateway with an intermediate CA, which admits and revokes the members of its organisation.
 //   - entry: one item of the list openvpn or of the list wireguard.
 //   - attachment: an entry of openvpn. It is a tunnel to one router, or a server for many clients.
 //   - server in place: an OpenVPN server whose settings stay in its server.conf, which meshd reads.

@@ -8,16 +8,6 @@
 // compute a plan from configuration, route sets and grant, refuse it if it breaks a
 // route set that is in effect, and apply it completely or not at all.
 //
-// Terms:
-//
-//   - grant: the prefixes that the gateway's certificate lets it announce. An issuer, a gateway with a CA, can change it.
-//   - attachment: an OpenVPN router or server, or a plain WireGuard peer, of the configuration.
-//   - server in place: an OpenVPN server whose settings stay in its server.conf, which meshd reads.
-//   - route set: a named list of routes that a program or an operator adds at run time. Route sets are stored.
-//   - finding: a problem with its fix. It is a warning, or a note if it is not known to break anything.
-//   - exit node: a gateway of another site that forwards this site's internet traffic. The kill switch keeps that
-//     traffic from bypassing the exit node while meshd does not run.
-//
 // Flags, signals and hints belong to the command; they arrive through Config and Run.
 package daemon
 

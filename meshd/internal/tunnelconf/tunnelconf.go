@@ -9,7 +9,6 @@
 //
 //   - The router does not run meshd, and keeps its configuration. The gateway runs meshd, and replaces the router's
 //     former peer. "Local" and "remote" in the router's options are as the router sees them.
-//   - An attachment is such a tunnel at the gateway: one entry of the list "openvpn:" in meshd.yaml.
 //   - A line that is not simply imported has one of three outcomes. [Entry.Refuse] says why the tunnel cannot be imported,
 //     [Entry.Warn] describes a tolerable problem, and [Entry.Pass] notes that the line needs no setting at the gateway.
 //     Refuse and Warn take the line (0 for the whole tunnel), then the fix that the operator should apply, and then the problem.

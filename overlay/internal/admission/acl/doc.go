@@ -5,21 +5,8 @@
 // # Terms
 //
 //	TERM         MEANING
-//	record       the signed description that each gateway publishes of itself: certificate, capabilities and policy stamp
-//	issuer       a gateway with an issuing key (an intermediate CA); its ledger has the members, their grants and the tickets
-//	grant        a prefix that a member's certificate lets the member announce
-//	ticket       a join token
-//	pool         an entry of a site that stands for all members of a reusable or ephemeral ticket, often with an address range
-//	epoch        the number of the root CA key; a recovery replaces that key, and raises the epoch
-//	document     the ACL of an organisation with its default verdict, its imports and its signers
-//	boundary     the default verdict and the imports of a document
-//	policy       one signed version of the ACL and the boundary; its stamp orders it among the other versions
 //	binding      limits a site name or prefix in an allow rule to its present owner, so that a later owner gets no access
-//	local rules  the rules in one gateway's own configuration, which precede the signed ACL
-//	strict       a local setting: the gateway denies other organisations unless a rule allows them
-//	signer       an issuer whose key is in the signer list, and which may therefore sign the policy
 //	disowned     the key that signed a policy is revoked, or is no signer
-//	file         an organisation file: a document, and the sites with their gateways, grants and pools
 //	history      the log in the ledger of which file or command has changed which lines of the organisation
 //	base         the version of the history from which a file was exported
 //	closing      the step of a file that removes access: it revokes members, withdraws grants and cancels tickets

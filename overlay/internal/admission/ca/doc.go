@@ -7,32 +7,16 @@
 // # Terms
 //
 //	TERM        MEANING
-//	delegation  the certificate of an issuing key, signed by the root CA
-//	chain       a gateway's certificate with the delegation of its issuer
-//	founder     the organisation that has created the mesh; with a single root CA key it has no name and no constraints
-//	record      the signed description that a gateway publishes of itself, with its chain
-//	registry    the records and revocations that this gateway has received from the mesh
-//	file        an organisation file, in which an operator declares the ACL, and the sites with their gateways and pools
-//	signer      an issuer that may sign the organisation's ACL; an organisation with a signer list "has a document"
-//	ticket      a join token; a plain ticket admits one permanent gateway, or one organisation
-//	pool        the address range of a pooled ticket; in a file, the entry for all members of a reusable or ephemeral ticket
-//	ephemeral   a member whose certificate lasts for minutes, and which has a lease instead of a row
-//	leaf        an ephemeral member without a LAN that connects to other members only on demand; there can be thousands
-//	role        a permission in a certificate: to relay, to be an exit node, or to answer for a DNS domain
 //	row         an entry of the ledger; a change is a partial row that table.merge joins with the stored row
 //	origin      the identity key with which a gateway joined; the key of its row, also after a key rotation
-//	generation  the sequence number of a gateway's certificates; each renewal raises the generation
 //	shown       a member has used a certificate in a record or a renewal request, and so has received the certificate
 //	holder      the live member with the highest generation among the members with one name
 //	successor   a new machine that was certified with the name of a member, in order to replace that member
 //	tombstone   the row of a member that was removed or replaced
-//	recovery    the replacement of the root CA key, which raises trust.Delegation.Epoch
 //	term        the epoch of a root CA key plus 1 (docs/dev/protocol.md), so that a stored 0 means "never"
-//	grant       a prefix that a member may announce
 //	lease       the name and address that a reusable, ephemeral or pooled ticket has given to an identity
 //	slot        one name of a ticket, with one address if the ticket has a pool
 //	owner       the issuer that has made a ticket
-//	standby     another issuer, which redeems a reusable ephemeral ticket while the owner is unreachable
 //
 // The rows have these counters.
 //

@@ -9,14 +9,6 @@
 // # Terms
 //
 //	TERM          MEANING
-//	record        the signed announcement of a gateway: its certificate chain, keys and capabilities. The registry holds them.
-//	organisation  a group of gateways with its own issuers and ledger. The founder's organisation has created the mesh.
-//	ticket        a join token. Its seeds are the addresses at which the new gateway asks to join.
-//	grant         the prefixes and roles (relay, exit, DNS domains) that the certificate of a member allows
-//	ephemeral     a member with a short-lived certificate, which issuers do not renew after it has expired
-//	leaf          an ephemeral member that takes no part in gossip, and reaches the mesh through a few home gateways
-//	signer list   the issuing keys that may sign the replicated configuration of an organisation
-//	run           the time from one start of this gateway to the next stop
 //	round         one pass of the loop in Service.Run, which replicates the ledger
 //
 // # States

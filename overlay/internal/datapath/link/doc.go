@@ -17,12 +17,8 @@
 //	device         the WireGuard implementation in this process, which reads and writes through the Bind
 //	mesh tag       a short MAC under a key that is derived from the mesh ID; it filters out the traffic of other senders
 //	pair key       the secret that two gateways derive from their X25519 keys; probes are encrypted under it (keys.go)
-//	boot           one run of a gateway, from a start to the next stop, with a random boot ID
 //	session        the keys for gossip between the current boots of two gateways (gossip.go)
-//	path           a way to a peer: direct over UDP, from a second UDP port, over TLS, or through a relay (via.Path)
 //	name           the address that stands for a path (via.Path.Name); it is synthetic unless the path is direct
-//	validated      a path or an address on which a probe has got an authenticated reply
-//	relay, leg     a relay is a gateway that forwards datagrams between two others; a leg is either half of that path
 //	lane           one receive function of the socket, such as that for IPv4; one goroutine at a time reads it (lane.go)
 //	generation     the socket from one renewal to the next; a renewal reopens the socket to interrupt blocked reads
 //	taken          datagrams that a write has sent or lost; the other datagrams did not fit into the send buffer

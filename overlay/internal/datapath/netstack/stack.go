@@ -17,7 +17,6 @@
 //     the other members.
 //   - The device is the WireGuard device, which reads and writes the stack's IP packets.
 //   - An endpoint is a non-blocking socket of gVisor.
-//   - The announced prefixes are the networks that the gateway offers to the mesh.
 //   - A local address is an address for which the stack receives: the gateway's own overlay address, or an address of an
 //     announced prefix. The assigned addresses are the few local addresses that are configured on gVisor's interface.
 //     An address is in use if it is assigned, or if the program has bound a socket to it.

@@ -3,9 +3,6 @@
 //
 // # Terms
 //
-//   - A gateway is a member of the mesh, and a peer is another gateway. Its identity key is an Ed25519 key.
-//   - An introduction is the message with which a gateway shows that its identity key belongs to the mesh.
-//   - An enrolment is the one request and reply with which a new machine joins the mesh.
 //   - A path (via.Path) says how a peer is reached: directly, over TLS or through a relay. QUIC knows only addresses, so
 //     each path has an address as its name. Path.Name and via.Named convert between the two.
 //   - A path or an address is validated, or proven, if the peer has answered a probe there. The owner of the Transport

@@ -9,16 +9,6 @@
 //
 // # Terms
 //
-//   - A finding is either a warning or a note. Only a warning means that something is broken. A finding has the name of
-//     its check, a cause and a fix in words, and may have a command with the host on which to run the command.
-//   - A member is a gateway of the mesh, and a peer is another member. The record of a member has its certificate, its
-//     endpoints and its routes. The overlay address is the member's own address inside the tunnels.
-//   - The certificate grants prefixes to a gateway. The gateway may send from those prefixes, and may announce routes for
-//     them. An issuer is a gateway that signs certificates.
-//   - A site can have several gateways for one LAN. The preferred gateway is active, and the others are standbys.
-//   - A mapped LAN has other addresses in the mesh than on its own wire (1:1 NAT). Config.Map converts between the two.
-//   - An exit, or exit node, is a gateway that forwards the traffic of other sites to the internet.
-//   - An attached peer is no member. It is a router or phone that connects to a gateway by OpenVPN or plain WireGuard.
 //   - A flow is a source address, a destination address, a protocol and a port. The client at the source sends requests,
 //     and the server at the destination sends replies.
 //   - A fate (flowtrace.Fate) says what a gateway did with one kind of test packet: where the packets arrived and left,

@@ -3,10 +3,8 @@
 //
 // # Terms
 //
-//   - The path to a peer is the way through the underlay that package path has chosen, either direct or through a relay.
 //   - A probe is a datagram on that path, outside the WireGuard tunnel. The reply repeats the probe's random challenge.
 //   - An echo request is an ICMP ping. Between gateways it passes through the tunnel, and is subject to the ACL.
-//   - A record describes one gateway of the mesh, and the registry has the records of all gateways.
 //   - A survey makes all gateways measure their paths to the other sites at the same time. The result for one path is a
 //     series. A recording, which is made of successive surveys, describes the WAN for a later emulation.
 package measure

@@ -7,11 +7,6 @@
 //	attached interface  a further tunnel of this gateway, with routers or VPN clients ("attached peers") behind it
 //	tunnels             the overlay interface and the attached interfaces
 //	host tunnel         an attached interface whose packets follow the host's own firewall and NAT, as well as the ACL
-//	uplink              an interface with a default route
-//	granted prefix      a prefix that this site may announce to the other sites
-//	announced prefix    a prefix that this site does announce (Desired.Prefixes); other sites accept only such sources
-//	mapped LAN          a LAN that has other addresses in the mesh, through 1:1 NAT
-//	exit (node)         a gateway that forwards connections from the mesh to the internet, for its "clients"
 //	foreign             a rule, chain or table of another program
 //	main table          our table with all chains, TableName; a flush of the ruleset deletes it
 //	owned table         a table that belongs to a netlink socket, so that no other process can change or flush it

@@ -14,9 +14,7 @@
 //
 //   - The overlay interface is the gateway's tunnel interface to the other sites.
 //   - A foreign route or rule belongs to the kernel, the operator or another program, and not to this gateway.
-//   - An uplink is an interface with a default route that leads to another machine, outside of the overlay.
 //   - A bypass route keeps the tunnel's own UDP packets out of the tunnel; see [BypassRoute].
-//   - An exit, or exit node, is a gateway that forwards the internet traffic of other sites; see [Exit].
 //   - A setting is a sysctl, an ethtool feature of an interface, or a proxy ARP or NDP entry.
 //   - The mirror is this process's copy of the main routing table, which netlink notifications keep current.
 //

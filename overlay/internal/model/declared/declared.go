@@ -3,16 +3,6 @@
 //
 // A description is split into lines ([Line]), each of which is one statement, such as a rule or a grant.
 // [Changes] lists the lines in which two descriptions differ, and a [History] records who has changed which lines.
-//
-// # Terms
-//
-//   - An organisation is a part of a mesh with its own address range, issuers and ACL.
-//   - An issuer is a gateway that admits, renews and revokes members. A ticket is a token with which a member joins.
-//   - A grant is a prefix, a role (relay or exit) or a DNS domain that a certificate gives to a gateway.
-//   - A pool numbers the members that join with a reusable or ephemeral ticket, and may assign their addresses.
-//   - An ephemeral member is a member only while it runs. A leaf is an ephemeral member that connects on demand.
-//   - The boundary says whether other organisations are denied by default, and which of their prefixes and domains
-//     are accepted (the imports).
 package declared
 
 import (

@@ -7,15 +7,8 @@
 // # Terms
 //
 //   - An announcement is what a gateway's signed record says: its keys, its grants and its routes.
-//   - A grant is a prefix that a gateway's certificate allows it to announce. A claim ranks a grant against overlapping grants.
-//   - An organisation is a part of the mesh with its own address ranges. The organisation that has founded the mesh,
-//     the founder, has the empty name and no limit on its ranges.
 //   - The overlay block is the IPv6 prefix from which each gateway has its own address in the mesh, its overlay address.
-//   - A path to a gateway is proven once the gateway has answered an authenticated probe.
-//   - A standalone member belongs to a site, but is not connected to the networks of that site.
-//   - An attached peer is a router or phone that connects to a gateway by OpenVPN or plain WireGuard.
-//   - The imports say which prefixes of other sites this gateway accepts; see [ImportFilter].
-//   - An exit is a gateway that forwards the internet traffic of other sites.
+//   - A claim ranks a grant against overlapping grants.
 //
 // # Who owns a prefix
 //

@@ -7,15 +7,6 @@
 // connections whose verdict a change alters.
 //
 // Terms:
-//   - A member is a gateway, laptop or program of the mesh. Its grants are the prefixes that its certificate lets it
-//     announce, and its overlay address is its own IPv6 address in the mesh.
-//   - A standalone member is not connected to the LAN of its site, for example a laptop with an address from a pool.
-//   - An attached peer is a router or phone that connects to a gateway by OpenVPN or plain WireGuard.
-//   - An exit is a gateway that forwards the traffic of other sites to the internet.
-//   - An issuer is a gateway that is an intermediate CA. It signs the ACL for all gateways of its organisation.
-//   - A document is a signed ACL together with a default verdict and imports, which are the routes and DNS domains
-//     that the organisation accepts from other organisations; see Boundary.
-//   - Local rules come from the configuration of one gateway, and are not signed.
 //   - An end of a rule is its source or its destination (Who). The gateway of the destination applies an inbound rule.
 //     The gateway of the source applies an outbound rule, and only to connections to other organisations.
 //   - An allow rule is bound to the owner of the site or prefix that it names, so that a later owner does not inherit

@@ -5,13 +5,8 @@
 // change. A Book keeps the newest record of every gateway.
 //
 // Terms:
-//   - An issuer is a gateway that is an intermediate CA, and its delegation is its CA certificate. All delegations of an
-//     organisation have the same number. An epoch is a generation of the root CA key.
-//   - A grant is a prefix that a certificate lets the gateway announce.
-//   - An attached peer is a router or phone that connects to a gateway by OpenVPN or plain WireGuard.
-//   - A leaf is a short-lived member that takes no part in gossip, and connects to peers on demand. The records of
-//     leaves are kept in a separate Book, the directory.
 //   - A book replicates a record if it synchronises that record with the books of its peers.
+//   - The directory is the separate Book with the records of leaves.
 //
 // The package is pure: times are arguments, and it performs no I/O.
 package record

@@ -1,13 +1,6 @@
 // Package site is the model of a site: its members, their networks and their attached peers, each with all its
 // addresses and its owner. Routes, packet filters, DNS answers, redistribution and failover are derived from the model.
 //
-// Terms:
-//   - A grant is a prefix that the certificate of a member lets it announce. Its record is the signed announcement.
-//   - The overlay address is a member's own IPv6 address in the mesh.
-//   - An attached peer is a router or phone that connects to a gateway by OpenVPN or plain WireGuard.
-//   - An exit is a gateway that forwards the traffic of other sites to the internet.
-//   - A pool is a prefix from which members without a LAN, such as laptops, get one address each.
-//
 // It is pure. Package reconcile builds the model in each pass.
 package site
 

@@ -9,14 +9,9 @@
 // Other terms:
 //   - An object is the encoded and usually signed form of a value; see package wire. The genesis is the first object
 //     of a mesh, and has the first root CA key.
-//   - An organisation is a part of the mesh with its own issuers and address ranges. The founder's organisation is the
-//     one that created the mesh. Its name in a Delegation is empty.
-//   - The identity of a gateway is its Ed25519 key. Its record is its signed announcement to the mesh.
-//   - A grant is a prefix that a certificate lets the gateway announce.
-//   - A ticket is a join token, and its redeemer is the issuer that exchanges the ticket for a certificate.
-//   - The ledger is the database in which issuers keep their tickets, gateways and grants.
-//   - An ephemeral gateway is a member only while it runs. A leaf is an ephemeral gateway that takes no part in gossip.
 //   - A multi-party root CA has several keys, of which a majority must sign. Each such signature is an endorsement.
+//   - The redeemer of a ticket is the issuer that exchanges it for a certificate.
+//   - The founder's organisation has the empty name in a Delegation.
 //
 // The package is pure: times are arguments, and it performs no I/O. A decoded object keeps its exact bytes,
 // because signatures and hashes cover those bytes.

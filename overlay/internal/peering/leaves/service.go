@@ -8,13 +8,10 @@
 //
 // # Terms
 //
-//	record    a member's signed announcement: its certificate, keys and endpoints, and for a leaf its home gateways
 //	session   the state that makes two members peers while at least one of them is a leaf
 //	program   the application whose traffic this member carries
 //	host      what the program dials: an address, a gateway ID, the name of a member or site, or a DNS name
-//	replica   one of several interchangeable members that the program dials by the name of their site
 //	watch     the long poll that a leaf keeps open at each home gateway
-//	seed      an endpoint that a member contacts first
 //	introduce to present this member's record to a gateway that may not know this member (package introduce)
 package leaves
 

@@ -25,8 +25,6 @@
 //	fallback           an address that uses a second port, TLS or a relay
 //	busy, idle         a packet was, or was not, sent to the peer recently (Prober.Used)
 //	active             hosts exchange traffic with the peer, and not only keepalives (Prober.Active)
-//	record             a gateway's signed announcement of its keys, endpoints and capabilities
-//	boot ID            a random number that a gateway draws at each start; a new boot ID shows a restart
 //	burst              the quick probes that follow a missing reply, and decide whether an address is dead
 //	plain probe        a probe that validates an address or shows that it is alive; MTU probes are plain probes too
 //	framed probe       a probe that looks like a WireGuard packet, to detect a filter (blocked.go)
@@ -34,10 +32,6 @@
 //	comparison         a measurement of the loss and latency of all paths to a peer (comparison.go)
 //	second port        another UDP source port, which gives the packets to a peer another 5-tuple
 //	leg                the unrelayed path between a relay and either end of a relayed path
-//	hold-down          the time for which a path that has failed, or has had a defect, is still avoided
-//	metered            the uplink at either end of the path is paid by volume (metered.go)
-//	leaf               a member that connects to other members only on demand; a home gateway serves it
-//	large mesh         a mesh of more than [Large] peers that are not leaves (largemesh.go)
 //	watched            the path has fast failure detection (watch.enabled)
 //
 // # States

@@ -1,18 +1,5 @@
 // Package peerapi is the RPC between gateways: one JSON request and one response on an authenticated stream
 // (docs/dev/protocol.md, section 4). Other components implement the operations.
-//
-// # Terms
-//
-//	record            a gateway's signed announcement of its certificate, keys, endpoints and routes
-//	issuer            a gateway that issues the certificates of an organisation
-//	delegation        the intermediate CA certificate of an issuer's key
-//	grant             a prefix or role that a certificate gives to a gateway
-//	ledger            the state that the issuers of an organisation replicate among themselves
-//	signer list       the issuing keys that may sign an organisation's ACL, and the issuing keys that are revoked
-//	ephemeral member  a gateway that is a member only while it runs, such as a CI job
-//	leaf              an ephemeral member that connects on demand, with the help of its home gateways (package leaves)
-//	attached peer     a router or phone that connects to a gateway by OpenVPN or plain WireGuard
-//	impairment        an emulated WAN property of a link, such as delay or loss (package wanemu)
 package peerapi
 
 import (

@@ -7,17 +7,10 @@
 // # Terms
 //
 //	TERM        MEANING
-//	record      the signed announcement of a member: its certificate, endpoints, routes and capabilities
-//	registry    this member's store of records and revocations
 //	exchange    one run of anti-entropy with one peer, the partner
 //	summary     one hash of all records, and one hash of all revocations
 //	digest      a list with the version of each record
-//	CA epoch    a generation of the mesh's root CA; epochs spread together with the revocations
-//	issuer      a gateway that signs certificates
-//	leaf        a member that does not gossip, and has sessions only with its home gateways and on demand
 //	directory   the records of the leaves, which the registry keeps apart from the records of the gateways
-//	large mesh  a mesh with more than path.Large peers
-//	metered     the traffic with a peer is paid by volume, at either end
 package replicate
 
 import (

@@ -5,16 +5,6 @@
 // A run ends with a restart, an expiry, a removal, or a death that the mesh has confirmed (death.go).
 // All four lead to Service.end. docs/decisions/0022-the-end-of-a-run.md has the reasons.
 // inherit.go finds the runs that have ended while a gateway was off.
-//
-// # Terms
-//
-//	TERM          MEANING
-//	record        the signed announcement of a member, with its overlay address and its routes
-//	boot ID       a value that identifies one run of a member
-//	leaf          a member that has sessions only on demand, so that it can be in the mesh without being a peer
-//	home gateway  a gateway with which a leaf keeps a session, and which forwards calls to the leaf
-//	pool          a prefix from which an issuer of certificates gives single addresses to leaves
-//	standalone    a member that is not connected to the LANs of its site, such as a program
 package teardown
 
 import (

@@ -4,13 +4,7 @@
 // # Terms
 //
 //	TERM           MEANING
-//	record         the signed announcement of a gateway; a higher certificate generation or sequence number supersedes it
-//	registry       this gateway's store of all records
-//	grant          the prefixes that a gateway's certificate permits the gateway to announce
 //	priority       the preference of a route among the gateways of a site; the lower value wins
-//	drained        a gateway whose routes have a bad priority, so that the other gateways of its site take over
-//	attached peer  a plain WireGuard or OpenVPN peer of a gateway, which is not a member of the mesh
-//	run            the life of one process of a gateway
 package announce
 
 import (

@@ -10,10 +10,6 @@
 //	TERM           MEANING
 //	flow           a TCP or UDP conntrack entry; From is the side that opened the connection
 //	unreplied      an entry that has seen packets in one direction at most, such as the copy of a TCP flow
-//	grant          the prefixes that a gateway's certificate permits the gateway to announce
-//	mapped         translated by Config.Map, a 1:1 NAT between a LAN prefix and the prefix that the mesh sees
-//	attached peer  a plain WireGuard or OpenVPN peer of a gateway, which is not a member of the mesh
-//	drained        a gateway that has asked the other gateways of its site to take over
 package connsync
 
 import (

@@ -4,16 +4,9 @@
 // # Terms
 //
 //	TERM          MEANING
-//	record        the signed announcement of a gateway, with its endpoints and routes
-//	introduction  the handshake in which two gateways present their records
-//	seed          an endpoint that a gateway contacts first, from the configuration or from its ticket (join token)
-//	validated     the endpoint at which a peer last answered a probe
 //	trusted       a seed or a validated endpoint, in contrast to an endpoint that a record merely claims
-//	reflexive     the address from which a peer sees this gateway's packets arrive, as in STUN
-//	granted       a prefix that a certificate permits a gateway to announce
 //	managed host  a host on which the mesh installs routes
 //	bypass route  a route that keeps the packets to an endpoint out of the overlay (bypass.go)
-//	leaf          a member that has sessions only on demand
 package discovery
 
 import (

@@ -7,8 +7,6 @@
 // # Terms
 //
 //	TERM           MEANING
-//	record         the signed announcement of a gateway, with its prefixes and their priorities
-//	attached peer  a plain WireGuard or OpenVPN peer of a gateway, which is not a member of the mesh
 //	export         to offer the mesh's routes to the routers of the site (Site.Exports)
 //	Redistribute   the setting with which a gateway exports routes to a routing daemon
 //	adopted        this process has taken over a data path that kept forwarding during the restart

@@ -5,15 +5,8 @@
 // # Terms
 //
 //	TERM          MEANING
-//	record        the signed announcement of a gateway, with its certificate and endpoints
-//	boot ID       a value that identifies one run of a gateway's process, so that peers notice a restart
-//	seed          an endpoint that a gateway contacts first
 //	stored peer   a peer whose record or endpoint this gateway already has, for example from its last run
 //	round         one batch of concurrent introductions
-//	issuer        a gateway that signs and renews certificates
-//	leaf          a member that has sessions only on demand
-//	home gateway  a gateway with which a leaf keeps a session
-//	finding       a problem with its fix, which meshd status shows
 package introduce
 
 import (

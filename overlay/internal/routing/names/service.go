@@ -15,13 +15,6 @@
 //	granted domain  a DNS domain in a gateway's certificate, for which the DNS servers of that gateway's site answer
 //	other name      a name outside MESH.internal, the reverse zones of the mesh and the granted domains
 //	upstream server a DNS server that resolves other names for this gateway
-//	exit node       a site through which other sites reach the internet; each of its gateways is an exit
-//	grant           a prefix in a gateway's certificate; a gateway holds those addresses and its overlay address
-//	mapped          translated by Config.Map, a 1:1 NAT between a LAN prefix and the prefix that the mesh sees
-//	attached peer   a plain WireGuard or OpenVPN peer of a gateway, which is not a member of the mesh
-//	leaf            a member that has sessions only on demand
-//	finding         a problem with its fix, for the operator
-//	hold-down       the time after a failure in which a gateway or a DNS server is asked last
 //	final answer    an answer with the code NOERROR or NXDOMAIN
 //
 // A query enters at [Service.Answer] (server.go). resolve.go finds the authority of the name and follows aliases.

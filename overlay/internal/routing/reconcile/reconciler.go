@@ -7,19 +7,8 @@
 //
 // # Terms
 //
-//	record         what a member signs and gossips about itself: its keys, endpoints, routes and capabilities
-//	grant          a prefix that the certificate of a member permits it to announce; an issuer signs the certificate
-//	standby        a gateway that announces the same prefix as the active gateway, and takes over if that gateway fails
 //	steady         alive and out of hold-down, the time for which a gateway that has returned is not preferred yet
-//	attached peer  a router or phone that connects to a gateway by OpenVPN or plain WireGuard, and is no member
 //	attachment     the interface of the tunnel to attached peers
-//	standalone     a member that is not connected to the LANs of its site, such as a laptop with an address from a pool
-//	leaf           a member that has its address from a pool, and gets a session only on demand
-//	exit           a gateway that forwards the traffic of other sites to the internet
-//	exit node      the site whose exit this gateway uses
-//	import filter  the settings that decide which prefixes of other sites this gateway routes
-//	document       a signed ACL that also declares the default verdict and the imports of its organisation
-//	finding        a warning in the status, with a cause and a fix; a note is a finding that is only informational
 package reconcile
 
 import (

@@ -10,20 +10,10 @@
 // # Terms
 //
 //	facts          a snapshot of the host's interfaces, addresses and routes (hostnet.Facts)
-//	uplink         an interface with a default route
 //	pushed route   a route for a particular network that DHCP or a router advertisement has installed on an uplink
-//	granted        a prefix that this gateway's certificate permits it to announce
 //	held           a prefix of the mesh that has an unreachable route, so that it never follows a default route
-//	pair           two gateways of a site that announce the same LAN: the active gateway and its standby
-//	attached peer  a router or phone that connects to a gateway by OpenVPN or plain WireGuard, through an attached interface
-//	host tunnel    an attached interface whose packets are left to the routes, the firewall and the NAT of the host
-//	exit           a gateway that forwards the traffic of other sites to the internet
-//	exit node      the site whose exit this gateway uses
 //	SNAT mode      the hosts of a prefix see this gateway as the source of connections from the mesh
-//	takeover       a restart in which the new process inherits the interface and the configuration of the old process
 //	journal        a file that lists the changes to the host, so that they can be undone after a crash
-//	foreign        a firewall rule or a routing rule that another program has installed
-//	finding        a warning in the status, with a cause and a fix; a note is a finding that is only informational
 //
 // # States
 //

@@ -4,15 +4,6 @@
 //
 // # Terms
 //
-//	genesis     the signed object that creates a mesh and names its root CA
-//	epoch       a generation of the root CA's key
-//	issuer      a gateway that signs the certificates of members; its ledger lists the members
-//	delegation  the intermediate CA certificate of an issuer
-//	chain       a gateway's certificate with the delegation under which it was issued
-//	generation  the serial number of a gateway's certificate, which each renewal raises
-//	ticket      a join token; its seeds are the endpoints that a new gateway contacts first
-//	record      what a gateway signs and gossips about itself: its keys, endpoints and routes
-//	ephemeral   a member that belongs to the mesh only while it runs; a leaf is such a member that connects on demand
 //	commit      an atomic write of one or more files
 package state
 
