@@ -1,9 +1,9 @@
 package plugin
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"path/filepath"
 	"slices"
@@ -13,6 +13,7 @@ import (
 	"github.com/moby/patternmatcher/ignorefile"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/text/plaintext"
 	"github.com/planetmesh/planetmesh/testbed/plugin/hostview"
 	"github.com/planetmesh/planetmesh/testbed/plugin/manifest"
 	"github.com/planetmesh/planetmesh/testbed/plugin/results"
@@ -105,15 +106,20 @@ func resolvePath(name string) (string, error) {
 
 // readIgnoreFile returns a matcher for the default patterns and for the patterns in a file, which need not exist.
 func readIgnoreFile(name string) (*patternmatcher.PatternMatcher, error) {
-	patterns := []string{"**/.git", ignoreFile}
-	err := readFile(name, func(r io.Reader) error {
-		own, err := ignorefile.ReadAll(r)
-		patterns = append(patterns, own...)
-		return err
-	})
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+	text, err := plaintext.ReadFile(name, manifest.MaxSize)
+	_, namesFile := errors.AsType[*fs.PathError](err)
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+	case namesFile:
 		return nil, err
+	case err != nil:
+		return nil, fmt.Errorf("%s: %w", name, err)
 	}
+	own, err := ignorefile.ReadAll(bytes.NewReader(text))
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", name, err)
+	}
+	patterns := append([]string{"**/.git", ignoreFile}, own...)
 	// Try each pattern alone, so that an error can name the pattern. Only a match compiles a pattern.
 	for _, pattern := range patterns {
 		one, err := patternmatcher.New([]string{pattern})

@@ -44,6 +44,10 @@ func TestProjectLeavesOutWhatIsIgnoredOrNotIncluded(t *testing.T) {
 	if _, err := projectSource(manifest.Project{Directory: dir}, dir+"/src", "test.yaml"); !errors.Is(err, errWholeHome) {
 		t.Errorf("a project above the home directory gives %v", err)
 	}
+	writeFiles(t, dir, map[string]string{ignoreFile: "\xff\xfeb\x00i\x00g\x00\r\x00\n\x00"})
+	if source, err := projectSource(manifest.Project{Directory: dir}, "", "test.yaml"); err != nil || !source.Skip("big") {
+		t.Errorf("a pattern in UTF-16 is not applied: %v", err)
+	}
 	writeFiles(t, dir, map[string]string{ignoreFile: "a["})
 	if _, err := projectSource(manifest.Project{Directory: dir}, "", "test.yaml"); err == nil || !strings.Contains(err.Error(), ignoreFile) {
 		t.Errorf("an invalid pattern gives %v", err)

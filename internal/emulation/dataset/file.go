@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/planetmesh/planetmesh/internal/text/plaintext"
 	"github.com/planetmesh/planetmesh/internal/text/textfmt"
 )
 
@@ -182,6 +183,9 @@ func atLine(line int, format string, args ...any) error {
 
 // inFile puts "NAME:LINE: " before a lineError, and "NAME: " before any other error.
 func inFile(name string, err error) error {
+	if e, ok := errors.AsType[*plaintext.EncodingError](err); ok {
+		err = atLine(e.Line, "%s: want %s", e.Problem, e.Want)
+	}
 	if e, ok := errors.AsType[lineError](err); ok {
 		return fmt.Errorf("%s:%d: %w", name, e.line, e.error)
 	}

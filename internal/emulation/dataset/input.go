@@ -2,7 +2,6 @@ package dataset
 
 import (
 	"bufio"
-	"bytes"
 	"compress/bzip2"
 	"compress/gzip"
 	"errors"
@@ -13,7 +12,6 @@ import (
 	"unicode/utf8"
 
 	"github.com/planetmesh/planetmesh/internal/text/plaintext"
-	"github.com/planetmesh/planetmesh/planet"
 )
 
 const (
@@ -21,15 +19,14 @@ const (
 	maxLine  = 1 << 20   // the most bytes in a line, or in a result of RIPE Atlas
 )
 
-// Patterns for the start of a file. loneCR matches the line end of old Macs: a carriage return without a line feed.
+// Patterns for the start of a file.
 var (
 	isJSON = regexp.MustCompile(`^\s*(\[\s*)?\{`)
 	isGML  = regexp.MustCompile(`(?m)^\s*graph\s*\[`)
-	loneCR = regexp.MustCompile(`\r[^\r\n]`)
 )
 
 // openText returns the decompressed text of r in UTF-8. It recognises gzip and bzip2 by their first bytes, and refuses xz
-// and zip. Most text is streamed, but a file in UTF-16 or with the line ends of old Macs is converted in memory.
+// and zip.
 func openText(r io.Reader) (*bufio.Reader, error) {
 	in := bufio.NewReaderSize(r, headSize)
 	switch magic := string(peekText(in)); {
@@ -46,17 +43,9 @@ func openText(r io.Reader) (*bufio.Reader, error) {
 	case strings.HasPrefix(magic, "PK\x03\x04"):
 		return nil, errors.New("is a spreadsheet or a zip archive: want it saved as CSV, or unpacked")
 	}
-	head, err := in.Peek(headSize)
-	if err != nil && !errors.Is(err, io.EOF) {
+	in = bufio.NewReaderSize(plaintext.NewReader(in), headSize)
+	if _, err := in.Peek(headSize); err != nil && !errors.Is(err, io.EOF) {
 		return nil, readError(err)
-	}
-	mayBeUTF16 := bytes.IndexByte(head, 0) >= 0
-	if mayBeUTF16 || loneCR.Match(head) {
-		text, err := plaintext.Read(in, planet.MaxSize)
-		return bufio.NewReaderSize(bytes.NewReader(text), headSize), err
-	}
-	if bytes.HasPrefix(head, []byte("\ufeff")) {
-		_, _, _ = in.ReadRune() // Skips the byte order mark, which is already buffered.
 	}
 	return in, nil
 }
@@ -108,8 +97,5 @@ func (l *lines) next() (string, bool) {
 	if isASCII {
 		return text, true
 	}
-	if !utf8.ValidString(text) {
-		l.err = atLine(l.number, "is not UTF-8: want the file saved as UTF-8")
-	}
-	return plaintext.Typed(text), l.err == nil
+	return plaintext.Typed(text), true
 }

@@ -8,17 +8,19 @@
 package plaintext
 
 import (
+	"bufio"
 	"bytes"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
 	"io/fs"
-	"math"
 	"os"
 	"strings"
-	"unicode/utf16"
 	"unicode/utf8"
+
+	"golang.org/x/text/encoding"
+	"golang.org/x/text/encoding/unicode"
+	"golang.org/x/text/transform"
 )
 
 // SizeError says that the input exceeds the size limit.
@@ -74,135 +76,98 @@ func Read(r io.Reader, limit int) ([]byte, error) {
 	return Decode(b)
 }
 
-// Decode returns b in UTF-8, without a byte-order mark and with "\n" as the line ending. The input may be UTF-8 or UTF-16.
-// Decode recognises UTF-16 by its byte-order mark, or by the zero bytes in its Latin letters and digits.
-// Any other encoding gives an *[EncodingError], because the bytes do not reveal which legacy code page they use.
+// Decode returns the text that [NewReader] makes of b.
 func Decode(b []byte) ([]byte, error) {
-	if order := utf16Order(b); order != nil {
-		var err error
-		if b, err = decodeUTF16(b, order); err != nil {
-			return nil, err
-		}
+	text, err := io.ReadAll(NewReader(bytes.NewReader(b)))
+	if err != nil {
+		return nil, err
 	}
-	// A file has several marks if a program has added its own mark to a text that already had a mark.
-	for bytes.HasPrefix(b, utf8BOM) {
-		b = b[len(utf8BOM):]
-	}
-	b = normaliseLineEndings(b)
-	if i := bytes.IndexByte(b, 0); i >= 0 {
-		return nil, &EncodingError{lineOf(b, i), "a zero byte, which no text has", "a text file"}
-	}
-	if i := indexInvalidUTF8(b); i >= 0 {
-		return nil, &EncodingError{
-			lineOf(b, i), fmt.Sprintf("is not UTF-8 (byte 0x%02x)", b[i]), "the file saved as UTF-8; editors offer that under \"Save as\" or \"Encoding\"",
-		}
-	}
-	return b, nil
+	return bytes.TrimLeft(text, "\ufeff"), nil // a program may have added its own mark to a text that had one
 }
 
-// utf8BOM is the byte-order mark in UTF-8.
-var utf8BOM = []byte("\ufeff")
+// NewReader streams the text of r in UTF-8, without a byte-order mark and with "\n" as the line ending.
+// The input must be UTF-8, or UTF-16 with a byte-order mark. Anything else gives an *[EncodingError], because the bytes
+// do not reveal their encoding.
+func NewReader(r io.Reader) io.Reader {
+	source := bufio.NewReader(r)
+	first, err := source.Peek(1)
+	if err != nil {
+		return &reader{err: err}
+	}
+	decoder := transform.Chain(unicode.BOMOverride(transform.Nop), encoding.UTF8Validator)
+	return &reader{decoded: bufio.NewReader(transform.NewReader(source, decoder)), isUTF16: first[0] >= 0xfe}
+}
 
-// utf16Order returns the byte order of b if b is UTF-16, and nil otherwise.
-func utf16Order(b []byte) binary.ByteOrder {
-	switch {
-	case bytes.HasPrefix(b, []byte{0xff, 0xfe, 0, 0}): // UTF-32, which Decode then refuses for its zero bytes
+// reader adds what the decoder of x/text lacks: one line ending, and errors that name the line.
+type reader struct {
+	decoded *bufio.Reader
+	isUTF16 bool         // the input begins with a byte that UTF-8 never has
+	ready   bytes.Buffer // the text that Read has not yet returned
+	lines   int          // the line endings so far
+	returns int          // the "\r" whose meaning depends on the next character
+	err     error        // follows the text in ready
+}
+
+func (r *reader) Read(b []byte) (int, error) {
+	for r.err == nil && r.ready.Len() < len(b) {
+		r.copyPlain()
+		r.err = r.next()
+	}
+	if r.ready.Len() == 0 {
+		return 0, r.err
+	}
+	return r.ready.Read(b)
+}
+
+// copyPlain moves the buffered text that next would not change to r.ready. It is only faster than next.
+func (r *reader) copyPlain() {
+	if r.returns > 0 {
+		return
+	}
+	plain, _ := r.decoded.Peek(r.decoded.Buffered())
+	for _, special := range []string{"\r", "\x00", "\ufffd"} {
+		plain, _, _ = bytes.Cut(plain, []byte(special))
+	}
+	for !utf8.Valid(plain) { // the buffer may end within a character
+		plain = plain[:len(plain)-1]
+	}
+	r.ready.Write(plain)
+	r.lines += bytes.Count(plain, []byte("\n"))
+	_, _ = r.decoded.Discard(len(plain))
+}
+
+// next moves one character to r.ready.
+func (r *reader) next() error {
+	c, _, err := r.decoded.ReadRune()
+	switch c {
+	case '\r':
+		r.returns++
 		return nil
-	case bytes.HasPrefix(b, []byte{0xff, 0xfe}):
-		return binary.LittleEndian
-	case bytes.HasPrefix(b, []byte{0xfe, 0xff}):
-		return binary.BigEndian
+	case '\n':
+		r.returns = 1 // Several "\r" before a "\n" result from converting a file twice.
 	}
-	var zeros [2]int // the number of zero bytes at even offsets, and at odd offsets
-	for i, c := range b {
-		if c == 0 {
-			zeros[i%2]++
-		}
+	for ; r.returns > 0; r.returns-- {
+		r.ready.WriteByte('\n')
+		r.lines++
 	}
-	// Without a byte-order mark, the zero bytes reveal UTF-16. The words of all formats that are read here are Latin, so
-	// many high bytes are zero. No character is U+0000, so no low byte is zero.
-	// Little-endian text has its high bytes at the odd offsets.
-	threshold := len(b) / 8
 	switch {
-	case zeros[0] == 0 && zeros[1] > threshold:
-		return binary.LittleEndian
-	case zeros[1] == 0 && zeros[0] > threshold:
-		return binary.BigEndian
+	case errors.Is(err, encoding.ErrInvalidUTF8):
+		return r.refuse("is not UTF-8, but perhaps Windows-1252")
+	case err != nil:
+		return err
+	case c == 0:
+		return r.refuse("has a zero byte, like a binary file or UTF-16 without a byte-order mark")
+	case c == utf8.RuneError && r.isUTF16: // the decoder replaces what it cannot read
+		return r.refuse("is broken UTF-16")
+	case c != '\n':
+		r.ready.WriteRune(c)
 	}
 	return nil
 }
 
-// decodeUTF16 converts b to UTF-8. An unpaired surrogate or an odd length is an error.
-func decodeUTF16(b []byte, order binary.ByteOrder) ([]byte, error) {
-	text := make([]byte, 0, len(b)/2+len(b)/8)
-	for len(b) > 1 {
-		r := rune(order.Uint16(b))
-		b = b[2:]
-		if utf16.IsSurrogate(r) {
-			low := rune(0)
-			if len(b) > 1 {
-				low = rune(order.Uint16(b))
-			}
-			r = utf16.DecodeRune(r, low)
-			if r == utf8.RuneError {
-				return nil, brokenUTF16(text)
-			}
-			b = b[2:]
-		}
-		text = utf8.AppendRune(text, r)
-	}
-	if len(b) > 0 {
-		return nil, brokenUTF16(text)
-	}
-	return text, nil
+func (r *reader) refuse(problem string) error {
+	return &EncodingError{r.lines + 1, problem, `the file saved as UTF-8; editors offer that under "Save as" or "Encoding"`}
 }
-
-// brokenUTF16 returns the error for UTF-16 that becomes invalid. before is the text that was decoded up to that point.
-// The cause is a truncated copy, or appended text in another encoding.
-func brokenUTF16(before []byte) error {
-	lastLine := lineOf(normaliseLineEndings(before), math.MaxInt)
-	return &EncodingError{lastLine, "is UTF-16 up to here and something else behind", "the file saved as UTF-8"}
-}
-
-// normaliseLineEndings replaces each "\r\n" and each lone "\r" by "\n". Several "\r" before a "\n" count as a single line
-// ending, because they result from converting a file twice.
-func normaliseLineEndings(b []byte) []byte {
-	if bytes.IndexByte(b, '\r') < 0 {
-		return b
-	}
-	out := make([]byte, 0, len(b))
-	for len(b) > 0 {
-		i := bytes.IndexByte(b, '\r')
-		if i < 0 {
-			return append(out, b...)
-		}
-		out = append(out, b[:i]...)
-		b = b[i:]
-		rest := bytes.TrimLeft(b, "\r")
-		if len(rest) > 0 && rest[0] == '\n' {
-			b = rest // the "\n" is copied with the next line
-			continue
-		}
-		out = append(out, '\n')
-		b = b[1:]
-	}
-	return out
-}
-
-// indexInvalidUTF8 returns the offset of the first byte that is not UTF-8, or -1.
-func indexInvalidUTF8(b []byte) int {
-	for i := 0; i < len(b); {
-		r, n := utf8.DecodeRune(b[i:])
-		if r == utf8.RuneError && n == 1 {
-			return i
-		}
-		i += n
-	}
-	return -1
-}
-
-// lineOf is the line, from 1, of the byte at i.
-func lineOf(b []byte, i int) int { return 1 + bytes.Count(b[:min(i, len(b))], []byte("\n")) }
 
 // Spaces replaces each character that looks like a space by an ASCII space, and removes invisible characters.
 // It keeps line endings and tabs.

@@ -31,8 +31,7 @@ func TestTextIsReadInTheEncodingsThatPeopleSave(t *testing.T) {
 		"UTF-8 with a mark":                []byte("\ufeff" + text),
 		"UTF-16, little endian, with mark": utf16Of("\ufeff"+text, binary.LittleEndian),
 		"UTF-16, big endian, with mark":    utf16Of("\ufeff"+text, binary.BigEndian),
-		"UTF-16, little endian":            utf16Of(text, binary.LittleEndian),
-		"UTF-16, big endian":               utf16Of(text, binary.BigEndian),
+		"UTF-8 with two marks":             []byte("\ufeff\ufeff" + text),
 		"ends of Windows":                  []byte(strings.ReplaceAll(text, "\n", "\r\n")),
 		"ends of Windows, converted twice": []byte(strings.ReplaceAll(text, "\n", "\r\r\n")),
 		"ends of old Macs":                 []byte(strings.ReplaceAll(text, "\n", "\r")),
@@ -48,18 +47,27 @@ func TestTextIsReadInTheEncodingsThatPeopleSave(t *testing.T) {
 }
 
 func TestWhatIsNoTextIsNamedWithItsLine(t *testing.T) {
+	const (
+		legacy = "is not UTF-8, but perhaps Windows-1252"
+		zero   = "has a zero byte, like a binary file or UTF-16 without a byte-order mark"
+		broken = "is broken UTF-16"
+	)
 	for name, tt := range map[string]struct {
 		b    []byte
 		line int
 		want string
 	}{
-		"Windows-1252":                {[]byte("port: 1\n# B\xfcro\n"), 2, "is not UTF-8 (byte 0xfc)"},
-		"Windows-1252, first line":    {[]byte("# B\xfcro\r\nport: 1\r\n"), 1, "is not UTF-8 (byte 0xfc)"},
-		"a program":                   {[]byte("\x7fELF\x02\x01\x01\x00\x00\x00\x00\x00\x00\x00\x00\x00\x02"), 1, "a zero byte, which no text has"},
-		"UTF-32":                      {[]byte("\xff\xfe\x00\x00p\x00\x00\x00"), 1, "a zero byte, which no text has"},
-		"UTF-16 that is cut off":      {append(utf16Of("\ufeffa\nb", binary.LittleEndian), 'x'), 2, "is UTF-16 up to here and something else behind"},
-		"UTF-16, half a character":    {utf16Of("\ufeffa\nb\n🌍", binary.LittleEndian)[:12], 3, "is UTF-16 up to here and something else behind"},
-		"UTF-16 with UTF-8 behind it": {append(utf16Of("a: 1\n", binary.LittleEndian), "b: 1\n"...), 2, "is UTF-16 up to here and something else behind"},
+		"Windows-1252":                {[]byte("port: 1\n# B\xfcro\n"), 2, legacy},
+		"Windows-1252, first line":    {[]byte("# B\xfcro\r\nport: 1\r\n"), 1, legacy},
+		"Windows-1252 after a mark":   {[]byte("\ufeffa\r\xfc"), 2, legacy},
+		"Windows-1252 far down":       {[]byte(strings.Repeat("ü\r\n", 5000) + "\xfc"), 5001, legacy},
+		"UTF-16LE without a mark":     {utf16Of("a: 1\n", binary.LittleEndian), 1, zero},
+		"UTF-16BE without a mark":     {utf16Of("a: 1\n", binary.BigEndian), 1, zero},
+		"a program":                   {[]byte("\x7fELF\x02\x01\x01\x00\x00\x00\x00\x00\x00\x00\x00\x00\x02"), 1, zero},
+		"UTF-32":                      {[]byte("\xff\xfe\x00\x00p\x00\x00\x00"), 1, zero},
+		"UTF-16 that is cut off":      {append(utf16Of("\ufeffa\nb", binary.LittleEndian), 'x'), 2, broken},
+		"UTF-16, half a character":    {utf16Of("\ufeffa\nb\n🌍", binary.LittleEndian)[:12], 3, broken},
+		"UTF-16 with UTF-8 behind it": {append(utf16Of("\ufeffa: 1\n", binary.LittleEndian), "b: 1\n"...), 2, broken},
 	} {
 		t.Run(name, func(t *testing.T) {
 			got, err := Decode(tt.b)
@@ -68,6 +76,13 @@ func TestWhatIsNoTextIsNamedWithItsLine(t *testing.T) {
 				t.Errorf("Decode(%q) = %q, %v; want line %d: %s", tt.b, got, err, tt.line, tt.want)
 			}
 		})
+	}
+}
+
+func TestAReplacementCharacterInUTF8IsText(t *testing.T) {
+	const text = "# B\ufffdro\n"
+	if got, err := Decode([]byte(text)); err != nil || string(got) != text {
+		t.Errorf("Decode(%q) = %q, %v", text, got, err)
 	}
 }
 

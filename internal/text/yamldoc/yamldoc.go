@@ -1,5 +1,4 @@
-// Package yamldoc reads the YAML files that people write: one document each,
-// whatever editor, web page or chat program the text went through.
+// Package yamldoc reads the YAML files that people write: one document each.
 //
 // Root parses the text. A Reader walks the nodes and collects all errors (Faults) at once:
 // each names its line, its field, the problem and the expected value. meshd.yaml and
@@ -28,9 +27,7 @@ import (
 
 // Root parses text, and returns the top-level node of its document, or nil if the document is empty.
 //
-// Root first undoes what copying may have done to the text. It removes Markdown code fences, and replaces the characters
-// that look like a space by spaces, and curly quotes by straight quotes. No value in our files needs those characters.
-// If the text is valid YAML only with its curly quotes, Root keeps them.
+// Characters that look like a space count as spaces, because YAML would take them for a part of a key or a value.
 func Root(text []byte) (*yaml.Node, *Fault) {
 	text, err := plaintext.Decode(text)
 	if e, ok := errors.AsType[*plaintext.EncodingError](err); ok {
@@ -39,20 +36,31 @@ func Root(text []byte) (*yaml.Node, *Fault) {
 	if err != nil {
 		return nil, &Fault{Problem: err.Error()}
 	}
-	spaced := fences.ReplaceAllString(plaintext.Spaces(string(text)), "")
-	straightened := plaintext.Quotes(spaced)
-	root, fault := parse([]byte(straightened))
-	if fault != nil && straightened != spaced {
-		if asWritten, fault := parse([]byte(spaced)); fault == nil {
-			return asWritten, nil
-		}
+	text = []byte(plaintext.Spaces(string(text)))
+	if at := codeFence.FindIndex(text); at != nil {
+		line := 1 + bytes.Count(text[:at[0]], []byte("\n"))
+		return nil, &Fault{Line: line, Problem: "a code fence of Markdown", Want: "the file without that line"}
 	}
-	return root, fault
+	return parse(text)
 }
 
-// fences matches the Markdown code fences that chat programs and web pages put around a text. None of our documents has
-// such a line.
-var fences = regexp.MustCompile("(?m)^[ \t]*```[a-zA-Z]*[ \t]*$")
+// codeFence matches a line that YAML would append to the value before it, if the line is indented.
+var codeFence = regexp.MustCompile("(?m)^[ \t]*```[a-zA-Z]*[ \t]*$")
+
+// curlyQuote refuses the first unquoted key or value in or below n that has a curly quote. The author has meant a
+// straight quote, but YAML would make the character a part of the value.
+func curlyQuote(n *yaml.Node) *Fault {
+	const quotedOrBlock = yaml.SingleQuotedStyle | yaml.DoubleQuotedStyle | yaml.LiteralStyle | yaml.FoldedStyle
+	if n.Style&quotedOrBlock == 0 && plaintext.Quotes(n.Value) != n.Value {
+		return &Fault{Line: n.Line, Problem: "a curly quote", Want: `straight quotes (" or ') around the value`}
+	}
+	for _, child := range n.Content {
+		if fault := curlyQuote(child); fault != nil {
+			return fault
+		}
+	}
+	return nil
+}
 
 // lowerCaseBooleans rewrites all booleans in and below n as true or false, so that callers compare with one spelling.
 // YAML has three spellings of each (YAML 1.2, section 10.3.2).
@@ -86,6 +94,9 @@ func parse(text []byte) (*yaml.Node, *Fault) {
 		return nil, nil
 	}
 	root := doc.Content[0]
+	if fault := curlyQuote(root); fault != nil {
+		return nil, fault
+	}
 	lowerCaseBooleans(root)
 	if IsNull(root) {
 		return nil, nil

@@ -38,13 +38,10 @@ func TestSavedAndPastedTextIsTheSameDocument(t *testing.T) {
 		"clean":                        clean,
 		"byte-order mark":              "\ufeff" + clean,
 		"UTF-16 of Windows":            utf16Text("\ufeff"+clean, binary.LittleEndian),
-		"UTF-16 without a mark":        utf16Text(clean, binary.BigEndian),
 		"line ends of Windows":         strings.ReplaceAll(clean, "\n", "\r\n"),
 		"no-break space in front":      strings.Replace(clean, "  level", "\u00a0 level", 1),
 		"no-break space after a colon": strings.Replace(clean, "level: ", "level:\u00a0", 1),
 		"no-break space at the end":    strings.Replace(clean, "debug", "debug\u202f", 1),
-		"marks of a chat program":      "```yaml\n" + clean + "```\n",
-		"curly quotes":                 strings.NewReplacer(`"a`, "\u201ca", `b"`, "b\u201d").Replace(clean),
 	} {
 		t.Run(name, func(t *testing.T) {
 			root, fault := Root([]byte(text))
@@ -83,12 +80,16 @@ func TestQuotesWithinAQuotedValueStay(t *testing.T) {
 }
 
 func TestFaultsNameLineAndCause(t *testing.T) {
+	const saveAs = `the file saved as UTF-8; editors offer that under "Save as" or "Encoding"`
+	const straight = `straight quotes (" or ') around the value`
 	for name, tc := range map[string]struct {
 		text string
 		want Fault
 	}{
-		"a legacy code page": {"a: b\n# B\xfcro\n", Fault{Line: 2, Problem: "is not UTF-8 (byte 0xfc)", Want: `the file saved as UTF-8; editors offer that under "Save as" or "Encoding"`}},
-		"a program":          {"\x7fELF\x01\x00\x00", Fault{Line: 1, Problem: "a zero byte, which no text has", Want: "a text file"}},
+		"a legacy code page": {"a: b\n# B\xfcro\n", Fault{Line: 2, Problem: "is not UTF-8, but perhaps Windows-1252", Want: saveAs}},
+		"a code fence":       {"a: b\n  ```\n", Fault{Line: 2, Problem: "a code fence of Markdown", Want: "the file without that line"}},
+		"curly quotes":       {"a: b\nc: [\u201cd\u201d]\n", Fault{Line: 2, Problem: "a curly quote", Want: straight}},
+		"a curly apostrophe": {"a: Peter\u2019s\n", Fault{Line: 1, Problem: "a curly quote", Want: straight}},
 		"a tab":              {"log:\n\tlevel: info\n", Fault{Line: 2, Problem: "a tab in the indentation", Want: "spaces"}},
 		"two documents":      {"a: b\n---\nc: d\n", Fault{Line: 2, Problem: "a second document begins here", Want: "one document in a file"}},
 		"no YAML":            {"a: b: c\n", Fault{Line: 0, Problem: "not YAML: mapping values are not allowed in this context", Want: ""}},

@@ -2,11 +2,11 @@ package command
 
 import (
 	"fmt"
-	"io"
 
 	"github.com/spf13/cobra"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/text/plaintext"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/lent"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/cluster"
 )
@@ -62,8 +62,9 @@ func readInvitation(cmd *cobra.Command, file string) (*lent.Invitation, error) {
 	)
 	if file == "-" {
 		file = "standard input"
-		// The extra byte lets DecodeInvitation notice an input that is too large.
-		text, err = io.ReadAll(io.LimitReader(cmd.InOrStdin(), lent.MaxInvitation+1))
+		if text, err = plaintext.Read(cmd.InOrStdin(), lent.MaxInvitation); err != nil {
+			err = cli.Hint(fmt.Errorf("%s: %w", file, err), "use "+want+", unchanged")
+		}
 	} else {
 		text, err = cluster.ReadText(file, lent.MaxInvitation, want)
 	}

@@ -5,9 +5,11 @@ import (
 	"errors"
 	"slices"
 	"strings"
+	"unicode/utf8"
 
 	"go.yaml.in/yaml/v3"
 
+	"github.com/planetmesh/planetmesh/internal/text/plaintext"
 	"github.com/planetmesh/planetmesh/internal/text/yamldoc"
 )
 
@@ -26,6 +28,12 @@ func AddPeer(text []byte, entry string) ([]byte, error) {
 func AddEntries(text []byte, section string) ([]byte, error) {
 	if len(text) == 0 {
 		text = []byte(yamldoc.Modeline("meshd"))
+	}
+	if !utf8.Valid(text) { // the entries are in UTF-8, so a file in UTF-16 is converted
+		var err error
+		if text, err = plaintext.Decode(text); err != nil {
+			return nil, err
+		}
 	}
 	var document, added yaml.Node
 	name, entries, _ := strings.Cut(section, ":\n")

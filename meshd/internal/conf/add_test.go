@@ -24,3 +24,10 @@ func TestAddPeerKeepsTheOtherLines(t *testing.T) {
 		}
 	}
 }
+
+func TestAnEntryIsAddedToAFileInUTF16(t *testing.T) {
+	got, err := AddPeer([]byte(savedForms["UTF-16"]("# Büro")), "{name: anna}")
+	if want := "# Büro\nwireguard:\n  - {name: anna}\n"; err != nil || string(got) != want {
+		t.Errorf("got %q, %v; want %q", got, err, want)
+	}
+}

@@ -3,13 +3,13 @@ package dnsd
 import (
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"net/netip"
 	"os"
 	"slices"
 	"strings"
 
+	"github.com/planetmesh/planetmesh/internal/text/plaintext"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 	"github.com/planetmesh/planetmesh/overlay/core"
 )
@@ -65,14 +65,11 @@ func (f *hostsFile) update(room int) error {
 	case f.read != nil && os.SameFile(f.read, info) && info.ModTime().Equal(f.read.ModTime()) && info.Size() == f.read.Size():
 		return nil // the file has not changed
 	}
-	file, err := os.Open(f.path)
-	if err != nil {
+	text, err := plaintext.ReadFile(f.path, maxHostsFile)
+	if _, namesFile := errors.AsType[*fs.PathError](err); namesFile {
 		return err
-	}
-	defer file.Close()
-	text, err := io.ReadAll(io.LimitReader(file, maxHostsFile))
-	if err != nil {
-		return err
+	} else if err != nil {
+		return fmt.Errorf("%s: %w", f.path, err)
 	}
 	hosts, problems := parseHosts(f.path, string(text))
 	if len(hosts) > room {
@@ -81,9 +78,6 @@ func (f *hostsFile) update(room int) error {
 	f.read, f.hosts, f.problems = info, hosts, problems
 	return nil
 }
-
-// lineEnds converts the line ends of other systems.
-var lineEnds = strings.NewReplacer("\r\n", "\n", "\r", "\n")
 
 // parseHosts reads the format of hosts(5). It skips the loopback, link-local and multicast addresses that every such
 // file has.
@@ -94,7 +88,7 @@ func parseHosts(file, text string) (hosts []core.HostName, problems []string) {
 			problems = append(problems, fmt.Sprintf("%s:%d: %v", file, lineNumber, err))
 		}
 	}
-	for line := range strings.Lines(lineEnds.Replace(strings.TrimPrefix(text, "\ufeff"))) {
+	for line := range strings.Lines(text) {
 		lineNumber++
 		line, _, _ = strings.Cut(line, "#")
 		words := strings.Fields(strings.ToLower(line))

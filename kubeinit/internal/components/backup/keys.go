@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -10,16 +11,19 @@ import (
 	"filippo.io/age"
 
 	"github.com/planetmesh/planetmesh/internal/system/outfile"
+	"github.com/planetmesh/planetmesh/internal/text/plaintext"
 )
 
 // ReadKeys reads an age identity file, as age-keygen writes it.
 func ReadKeys(file string) ([]age.Identity, error) {
-	f, err := os.Open(file)
-	if err != nil {
+	const maxSize = 16 << 20 // the limit of age
+	text, err := plaintext.ReadFile(file, maxSize)
+	if _, namesFile := errors.AsType[*fs.PathError](err); namesFile {
 		return nil, err
+	} else if err != nil {
+		return nil, fmt.Errorf("%s is not an age identity file: %w", file, err)
 	}
-	defer f.Close()
-	keys, err := age.ParseIdentities(f)
+	keys, err := age.ParseIdentities(bytes.NewReader(text))
 	if err != nil {
 		return nil, fmt.Errorf("%s is not an age identity file: %w", file, err)
 	}

@@ -57,7 +57,7 @@ func TestLargeFileIsNotRead(t *testing.T) {
 
 func TestOtherEncodingIsNamedWithItsLine(t *testing.T) {
 	_, err := Load(inFile(t, small+"# B\xfcro\n"))
-	if err == nil || !strings.Contains(err.Error(), ": is not UTF-8 (byte 0xfc); want the file saved as UTF-8") {
+	if err == nil || !strings.Contains(err.Error(), ": is not UTF-8, but perhaps Windows-1252; want the file saved as UTF-8") {
 		t.Errorf("got %v", err)
 	}
 }
