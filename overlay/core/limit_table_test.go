@@ -46,7 +46,6 @@ func TestManualHasTheSizeLimitsOfTheCode(t *testing.T) {
 		{"leaves of an organisation", gauge("leaves"), "joins are refused"},
 		{"sessions of a gateway with leaves, and of a leaf", gauge("leaf_sessions"), "leaves attach to other gateways, and dials fail; the status warns"},
 		{"records that one anti-entropy exchange compares", replicate.MaxCompared, "the next exchange continues (`entropy.limited`)"},
-		{"the same with a gateway up to 0.3.0", replicate.MaxComparedWithOld, "the status warns"},
 		{"bytes of a record that is gossiped", gossip.MaxBroadcast, "anti-entropy delivers it (`gossip.not-broadcast`)"},
 		{"expired members that a gateway remembers", peers.MaxExpired, "the oldest is dropped, with a warning in the log"},
 		{"members of the last 31 days that a gateway remembers", peers.MaxHistory, "the oldest is dropped (`history.evicted`)"},

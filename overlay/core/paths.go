@@ -105,13 +105,11 @@ func proberRules(rules []PathRule) (out []path.Rule) {
 func traitsOf(r *record.Record) path.Traits {
 	c := r.Chain.Certificate
 	return path.Traits{
-		Gateway:        c.Gateway,
-		Site:           c.Site,
-		ReportsDefects: r.Capabilities&record.ReportsDefects != 0,
-		Metered:        r.Capabilities&record.Metered != 0,
-		KnowsMetered:   r.Capabilities&record.KnowsMetered != 0,
-		Leaf:           c.Leaf,
-		ServesLeaves:   r.Serves(),
+		Gateway:      c.Gateway,
+		Site:         c.Site,
+		Metered:      r.Capabilities&record.Metered != 0,
+		Leaf:         c.Leaf,
+		ServesLeaves: r.Serves(),
 	}
 }
 

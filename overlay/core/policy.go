@@ -40,7 +40,6 @@ type Policy struct {
 	By           string    `json:"by,omitempty"` // the issuer that signed it; empty if none was ever set
 	Time         time.Time `json:"time,omitzero"`
 	Behind       []string  `json:"behind,omitempty"`  // other gateways that do not enforce this version yet
-	TooOld       []string  `json:"tooOld,omitempty"`  // gateways whose release does not enforce ACLs
 	Missing      string    `json:"missing,omitempty"` // why this gateway denies all new connections instead of enforcing Text
 
 	// Pending says that this gateway has Text, and has not installed its rules yet.
@@ -70,8 +69,6 @@ type Policy struct {
 	// that do not answer.
 	Differing []string `json:"differing,omitempty"`
 	Down      []string `json:"down,omitempty"`
-	// KeepRevokedKeys are the gateways of any organisation whose release accepts a revoked issuing key.
-	KeepRevokedKeys []string `json:"keepRevokedKeys,omitempty"`
 	// Conflict names a concurrent version that this version has replaced here since the gateway started.
 	Conflict string `json:"conflict,omitempty"`
 

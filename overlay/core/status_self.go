@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/chachapoly"
-	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
 )
@@ -87,8 +86,6 @@ type SelfStatus struct {
 
 	// Metered is Config.Metered.
 	Metered bool `json:"metered,omitempty"`
-	// MeteredIgnoredBy names the peers of older releases, which send to a metered gateway as to any other.
-	MeteredIgnoredBy []string `json:"meteredIgnoredBy,omitempty"`
 
 	// Drained says that the other gateways of the site are preferred: see Mesh.SetDrained.
 	Drained bool `json:"drained,omitempty"`
@@ -195,9 +192,6 @@ func (m *Mesh) Self() SelfStatus {
 		s.Datapath = Datapath(m.datapath.Kind)
 		s.DatapathWhy = m.datapath.Why
 	}
-	if s.Metered {
-		s.MeteredIgnoredBy = m.peersIgnoringMetered()
-	}
 	if m.cfg.ListenPacket == nil { // offloads concern only a socket of the host
 		s.OffloadsOff = m.cfg.Offload.switches().Resolve().Names()
 	}
@@ -237,14 +231,6 @@ func (m *Mesh) addExitAndSNAT(s *SelfStatus) {
 	s.ExitFamilies = (site.Self.Exit | exit.Families).Names()
 	s.SNAT = site.Masqueraded()
 	s.SNATInUse = slices.Clone(m.host.NATUsage().SNAT)
-}
-
-// peersIgnoringMetered names the members whose release does not know metered uplinks.
-func (m *Mesh) peersIgnoringMetered() []string {
-	older := slices.DeleteFunc(m.registry.Members(), func(r *record.Record) bool {
-		return r.Capabilities&record.KnowsMetered != 0
-	})
-	return peers.Names(older)
 }
 
 // portMappingStatus returns nil if port mapping is off.

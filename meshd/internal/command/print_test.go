@@ -115,9 +115,6 @@ func TestStatusNamesMeteredGateways(t *testing.T) {
 	for want, s := range map[string]core.Status{
 		"":                   {Peers: peers[:1]},
 		"this gateway, gw-b": {Self: core.SelfStatus{Metered: true}, Peers: peers},
-		"this gateway; upgrade gw-a: older releases ignore the setting": {
-			Self: core.SelfStatus{Metered: true, MeteredIgnoredBy: []string{"gw-a"}}, Peers: peers[:1],
-		},
 	} {
 		if got := meteredLine(s); got != want {
 			t.Errorf("got %q, want %q", got, want)

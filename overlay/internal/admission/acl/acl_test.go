@@ -103,14 +103,13 @@ func TestNewerACLIsFetchedFromAPeerThatKnowsThisGateway(t *testing.T) {
 			t.Errorf("warnings %q, want the refusal and its effect", warnings)
 		}
 
-		two.Add(one.Gateway.Record(func(r *record.Record) { r.Capabilities = record.EnforcesACL }))
-		two.Add(one.CA.Gateway("gw-old", "three").Record())
+		two.Add(one.Gateway.Record())
 		time.Sleep(2 * loop.Upkeep) // virtual
 		calls.Want(t, "afterwards", "changed")
 		if got := s.Status(); got.Text != text || got.By != "gw-two" || one.Report.Warnings() != nil {
 			t.Errorf("got %+v, warnings %q", got, one.Report.Warnings())
 		}
-		if got := source.Status(); !slices.Equal(got.Behind, []string{"gw-one"}) || !slices.Equal(got.TooOld, []string{"gw-old"}) {
+		if got := source.Status(); !slices.Equal(got.Behind, []string{"gw-one"}) {
 			t.Errorf("before the next record of gw-one: %+v", got)
 		}
 	})

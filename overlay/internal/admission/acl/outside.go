@@ -97,7 +97,7 @@ func (s *Service) bindings() (lines []string) {
 }
 
 // settingsInRecord describes the settings of a gateway from its record alone. It is the fallback for a gateway that does not
-// answer, or that runs an earlier release.
+// answer.
 func settingsInRecord(r *record.Record) (lines []string) {
 	lines = attachedInRecord(r)
 	if r.Capabilities&record.HasLocalACL != 0 {

@@ -227,21 +227,21 @@ func transport(size int) []byte {
 func TestSealOfRelayedDataCoversAllButThePayload(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newMemNet()
-		a, relay, older := newGateway(t, n, 1), newGateway(t, n, 2), newGateway(t, n, 3)
-		for _, g := range []*gateway{a, relay, older} {
+		a, relay, b := newGateway(t, n, 1), newGateway(t, n, 2), newGateway(t, n, 3)
+		for _, g := range []*gateway{a, relay, b} {
 			g.run(t)
 		}
-		hide(t, a, relay, older)
+		hide(t, a, relay, b)
 		relay.SetRelayLimits(&plenty)
 		keys := record(relay.own)
-		keys.Relays, keys.RelayData = true, true
+		keys.Relays = true
 		if err := a.SetPeer(keys); err != nil {
 			t.Fatal(err)
 		}
 		next, _ := a.directLeg(relay.own.ID)
 		sealed := func(inner []byte) []byte {
 			d := append(make([]byte, relayAt), inner...)
-			address(a, d, next, a, older)
+			address(a, d, next, a, b)
 			return d
 		}
 		relays := func(d []byte) bool {
@@ -254,8 +254,8 @@ func TestSealOfRelayedDataCoversAllButThePayload(t *testing.T) {
 		if !relay.ofMesh(d) || !relays(d) || relays(d) {
 			t.Error("want a datagram to admit a TLS connection, and to be relayed exactly once")
 		}
-		if sent := n.sentBy(relay.addr); d[0] != typeRelayData || sent[len(sent)-1].b[0] != typeRelay || older.Counters().NoDevice != 1 {
-			t.Errorf("the legs have the types %#x and %#x; the older gateway has %+v", d[0], sent[len(sent)-1].b[0], older.Counters())
+		if sent := n.sentBy(relay.addr); d[0] != typeRelayData || sent[len(sent)-1].b[0] != typeRelayData || b.Counters().NoDevice != 1 {
+			t.Errorf("the legs have the types %#x and %#x; the receiver has %+v", d[0], sent[len(sent)-1].b[0], b.Counters())
 		}
 		for i := range d {
 			changed := sealed(transport(100))

@@ -30,11 +30,10 @@ var ErrLeaf = errors.New("record of a leaf")
 func (r *Record) Leaf() bool { return r.Chain.Certificate.Leaf }
 
 // Serves reports whether a gateway replicates the directory of leaves, and can be the home gateway of a leaf.
-// Every permanent gateway whose release knows leaves does so, unless its uplink is paid by volume.
+// Every permanent gateway does so, unless its uplink is paid by volume.
 func (r *Record) Serves() bool {
-	knowsLeaves := r.Capabilities&KnowsLeaves != 0
 	metered := r.Capabilities&Metered != 0
-	return knowsLeaves && !metered && !r.Chain.Certificate.Ephemeral && !r.Left
+	return !metered && !r.Chain.Certificate.Ephemeral && !r.Left
 }
 
 func encodeHomes(homes []trust.GatewayID) (b []byte) {

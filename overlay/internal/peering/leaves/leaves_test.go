@@ -44,7 +44,6 @@ func (*member) HomeAttached()                            {}
 func asLeaf(c *trust.Certificate)      { c.Ephemeral, c.Leaf = true, true }
 func asEphemeral(c *trust.Certificate) { c.Ephemeral = true }
 func asGateway(*trust.Certificate)     {}
-func knowsLeaves(r *record.Record)     { r.Capabilities = record.KnowsLeaves }
 
 func certify(ca *statetest.CA, name string, role func(*trust.Certificate)) *statetest.Gateway {
 	g := ca.Gateway(name, "site-"+name)
@@ -55,7 +54,7 @@ func certify(ca *statetest.CA, name string, role func(*trust.Certificate)) *stat
 func newMember(t *testing.T, role func(*trust.Certificate)) *member {
 	ca := statetest.NewCA()
 	l := peerstest.Open(ca, certify(ca, "self", role))
-	m := &member{Local: l, own: statetest.Must(l.Registry.PutOwn(l.Gateway.Record(knowsLeaves))), network: peerapitest.Network{}}
+	m := &member{Local: l, own: statetest.Must(l.Registry.PutOwn(l.Gateway.Record())), network: peerapitest.Network{}}
 	replication := replicate.Config{Self: l.Self, Report: l.Report, Registry: l.Registry, Peers: l.Table}
 	m.Service = New(Config{
 		Self: l.Self, Report: l.Report, Registry: l.Registry, Peers: l.Table, Prober: m, Publisher: m, Listener: m, API: m.network.Add(t.Context(), l.Self, l.Report, nil),
@@ -68,7 +67,7 @@ func newMember(t *testing.T, role func(*trust.Certificate)) *member {
 // know gives the registry the record of a new member.
 func (m *member) know(name string, role func(*trust.Certificate), changes ...func(*record.Record)) *statetest.Gateway {
 	g := certify(m.CA, name, role)
-	statetest.Must(m.Registry.Offer(g.Record(append([]func(*record.Record){knowsLeaves}, changes...)...), peers.FromGossip))
+	statetest.Must(m.Registry.Offer(g.Record(changes...), peers.FromGossip))
 	return g
 }
 
@@ -97,7 +96,7 @@ func TestGatewayServesOnlyValidLeavesOfItsOrganisation(t *testing.T) {
 		"unknown leaf":        {m, atEphemeral, false, false},
 		"at ephemeral member": {ephemeral, atEphemeral, false, false},
 	} {
-		req := peerapi.Request{Object: c.from.Record(knowsLeaves), Host: "none"}
+		req := peerapi.Request{Object: c.from.Record(), Host: "none"}
 		watch, register := c.at.HandleWatch(t.Context(), c.from.ID, req, new(peerapi.Response)), c.at.HandleRegister(t.Context(), c.from.ID, req, nil)
 		if connect := c.at.HandleConnect(t.Context(), c.from.ID, req, new(peerapi.Response)); (watch == nil) != c.watch || (register == nil) != c.watch || (connect == nil) != c.connect {
 			t.Errorf("%s: watch %v, register %v, connect %v", name, watch, register, connect)
@@ -157,7 +156,7 @@ func TestCallIsAcceptedOnlyFromAGatewayThatServesTheCaller(t *testing.T) {
 		t.Error("want a session with the valid caller only")
 	}
 
-	m.Table.Set(statetest.Must(m.Registry.Offer(server.Record(knowsLeaves), peers.FromGossip)))
+	m.Table.Set(statetest.Must(m.Registry.Offer(server.Record(), peers.FromGossip)))
 	if m.Receive(server.ID, []byte{byte(wire.Signal), signalClose}); !m.Table.Knows(server.ID) || !m.has(caller) {
 		t.Error("a gateway has closed a session between gateways, or that of a leaf")
 	}
@@ -175,7 +174,7 @@ func TestLeafVerifiesTheAnswerToALookup(t *testing.T) {
 	m.homes = []trust.GatewayID{home.ID}
 	valid, other, revoked := certify(m.CA, "db", asLeaf), certify(m.CA, "other", asLeaf), certify(m.CA, "revoked", asLeaf)
 	m.revoke(revoked)
-	forged := valid.Record(knowsLeaves)
+	forged := valid.Record()
 	forged[len(forged)-1]++
 	var answer []byte
 	self, _ := home.Identity()
@@ -188,16 +187,16 @@ func TestLeafVerifiesTheAnswerToALookup(t *testing.T) {
 		answer []byte
 	}{
 		"wrong signature": {"db", forged},
-		"other mesh":      {"db", certify(statetest.NewCA(), "db", asLeaf).Record(knowsLeaves)},
-		"other name":      {"db", other.Record(knowsLeaves)},
-		"revoked":         {"revoked", revoked.Record(knowsLeaves)},
+		"other mesh":      {"db", certify(statetest.NewCA(), "db", asLeaf).Record()},
+		"other name":      {"db", other.Record()},
+		"revoked":         {"revoked", revoked.Record()},
 	} {
 		answer = c.answer
 		if m.connect(t.Context(), target{host: c.host}, (*session).markUsed, true); m.Sessions() > 0 {
 			t.Fatalf("%s: a session was opened", name)
 		}
 	}
-	answer = valid.Record(knowsLeaves)
+	answer = valid.Record()
 	if m.connect(t.Context(), target{host: "db"}, (*session).markUsed, true); !m.has(valid) {
 		t.Error("no session with a valid leaf")
 	}
@@ -217,14 +216,9 @@ func TestLeafThatIsCutOffAdmitsOnlyGatewaysThatCanServeIt(t *testing.T) {
 	}
 }
 
-func TestGatewayOfAnEarlierReleaseNeitherServesNorGetsLeaves(t *testing.T) {
-	earlier := func(r *record.Record) { r.Capabilities = record.Tombstones }
-	leaf := newMember(t, asLeaf)
-	if err := leaf.Admit(leaf.know("old", asGateway, earlier).ID); !errors.Is(err, errTooOld) || len(leaf.Registry.HomesFor(leaf.Self.Chain())) > 0 {
-		t.Errorf("session: %v; homes: %v", err, leaf.Registry.HomesFor(leaf.Self.Chain()))
-	}
+func TestGatewayThatDoesNotServeLeavesGetsNoneOfTheirRecords(t *testing.T) {
 	m := newMember(t, asGateway)
-	old := m.know("old", asGateway, earlier)
+	other := m.know("other", asGateway, func(r *record.Record) { r.Capabilities = record.Metered })
 	summary := m.Registry.Summary()
 	statetest.Must(m, m.Admit(m.know("leaf", asLeaf).ID))
 	if send, _ := m.Registry.Newer(nil); len(send) != 2 || len(m.Registry.Digest()) != 2 || m.Registry.Summary() != summary || m.Registry.Len() != 3 {
@@ -232,7 +226,7 @@ func TestGatewayOfAnEarlierReleaseNeitherServesNorGetsLeaves(t *testing.T) {
 	}
 	near, far := net.Pipe()
 	_ = far.Close()
-	if m.ServeDirectory(old.ID, near); m.Report.Counters()["leaf.directory-refused"] != 1 {
+	if m.ServeDirectory(other.ID, near); m.Report.Counters()["leaf.directory-refused"] != 1 {
 		t.Error("it gets the directory")
 	}
 }

@@ -8,8 +8,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/via"
 )
 
-// An older peer understands no report, and leaves a path only if its probes get no reply.
-func TestBlockedPathOfAnOlderPeerIsLeftAndTriedAgainWithBackoff(t *testing.T) {
+func TestBlockedPathIsLeftAndTriedAgainWithBackoff(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		n, a, b, relays := apart(t)
@@ -24,8 +23,8 @@ func TestBlockedPathOfAnOlderPeerIsLeftAndTriedAgainWithBackoff(t *testing.T) {
 			if p := a.path(b); p.Via != relayed || p.Avoided != Blocked || p.Leg != direct {
 				t.Fatalf("path %+v", p)
 			}
-			if _, reply := a.prober.Answer(b.id, direct); reply {
-				t.Error("the blocked path is answered")
+			if d, reply := a.prober.Answer(b.id, direct); !reply || d != Blocked {
+				t.Errorf("on the blocked path: defect %d, reply %v", d, reply)
 			}
 			if _, reply := a.prober.Answer(b.id, relayed); !reply {
 				t.Error("the path in use is not answered")

@@ -173,6 +173,15 @@ func TestReplayedProbesCostOneProbeASecond(t *testing.T) {
 	})
 }
 
+// keepBusy makes the paths to all present peers count as busy for the rest of the test.
+func (h *host) keepBusy() {
+	h.prober.mu.Lock()
+	defer h.prober.mu.Unlock()
+	for _, pe := range h.prober.peers {
+		pe.lastUsed = time.Now().AddDate(1, 0, 0)
+	}
+}
+
 // In a mesh of 250 it is up to 25 s until a peer is asked in its turn.
 func TestPeerIsAskedBeforeItsTurn(t *testing.T) {
 	t.Parallel()
@@ -184,6 +193,7 @@ func TestPeerIsAskedBeforeItsTurn(t *testing.T) {
 		for _, h := range hosts[1:] {
 			a.knows(h)
 		}
+		a.keepBusy()
 		for round := range 5 {
 			pass(2*time.Minute + time.Duration(round)*3*time.Second)
 			n.setDark(b.addrs[0].Addr().String(), true)
@@ -264,7 +274,7 @@ func TestGatewaysThatRestartedWhileApartMeet(t *testing.T) {
 }
 
 // Probes of ordinary paths are bounded for a gateway, not for a pair.
-func TestIdleGatewaySendsElevenProbesASecondInLargeMeshes(t *testing.T) {
+func TestBusyGatewaySendsElevenProbesASecondInLargeMeshes(t *testing.T) {
 	t.Parallel()
 	for known, want := range map[int]float64{20: 1 + 20/4.75, 50: 1 + 50/4.75, 100: 1 + 10/.95} { // one to the reflector
 		t.Run(fmt.Sprint(known), func(t *testing.T) {
@@ -275,6 +285,7 @@ func TestIdleGatewaySendsElevenProbesASecondInLargeMeshes(t *testing.T) {
 				for _, h := range hosts[1:] {
 					hosts[0].knows(h)
 				}
+				hosts[0].keepBusy()
 				pass(2 * time.Minute)
 				before := probes(hosts)
 				pass(5 * time.Minute)
@@ -298,6 +309,7 @@ func TestProbesAfterAMassStartAreSpreadOverTime(t *testing.T) {
 		for _, h := range hosts[1:] {
 			hosts[0].knows(h)
 		}
+		hosts[0].keepBusy()
 		pass(time.Minute)
 		for i := range 20 {
 			before := probes(hosts)

@@ -14,46 +14,43 @@ import (
 
 func TestIdlePathRestsAndIsKeptOpen(t *testing.T) {
 	t.Parallel()
-	for _, may := range []bool{true, false} {
-		synctest.Test(t, func(t *testing.T) {
-			n := newNetwork(t)
-			var kept atomic.Int64
-			a := n.add(1, Config{Keepalive: func(via.Path) { kept.Add(1) }}, "192.0.2.1:51820")
-			b, lookout := n.add(2, Config{}, "192.0.2.2:51820"), n.add(3, Config{}, "192.0.2.3:51820")
-			n.run(a, b, lookout)
-			a.strangers(400)
-			a.knows(lookout)
-			pass(time.Minute)
-			a.knows(b)
-			a.prober.SetMayIdle(b.id, may)
-			pass(time.Minute)
-			asked := func(during time.Duration, each func()) (times int64) {
-				for last, end := a.path(b).Validated, time.Now().Add(during); time.Now().Before(end); pass(time.Second) {
-					a.prober.mu.Lock()
-					a.prober.reflector.peer, a.prober.reflector.replies = a.prober.peers[lookout.id], 0 // or b would have its turn
-					a.prober.mu.Unlock()
-					each()
-					if at := a.path(b).Validated; at != last {
-						last, times = at, times+1
-					}
+	synctest.Test(t, func(t *testing.T) {
+		n := newNetwork(t)
+		var kept atomic.Int64
+		a := n.add(1, Config{Keepalive: func(via.Path) { kept.Add(1) }}, "192.0.2.1:51820")
+		b, lookout := n.add(2, Config{}, "192.0.2.2:51820"), n.add(3, Config{}, "192.0.2.3:51820")
+		n.run(a, b, lookout)
+		a.strangers(400)
+		a.knows(lookout)
+		pass(time.Minute)
+		a.knows(b)
+		pass(time.Minute)
+		asked := func(during time.Duration, each func()) (times int64) {
+			for last, end := a.path(b).Validated, time.Now().Add(during); time.Now().Before(end); pass(time.Second) {
+				a.prober.mu.Lock()
+				a.prober.reflector.peer, a.prober.reflector.replies = a.prober.peers[lookout.id], 0 // or b would have its turn
+				a.prober.mu.Unlock()
+				each()
+				if at := a.path(b).Validated; at != last {
+					last, times = at, times+1
 				}
-				return times
 			}
-			asked(time.Minute, func() {})
-			kept.Store(0)
-			idle := asked(40*maxPathInterval, func() {})
-			if may && idle > 3 || !may && kept.Load() > 0 || idle+kept.Load() < 39 {
-				t.Errorf("may rest: %v; in 40 pauses it was asked %d times, and kept open %d times", may, idle, kept.Load())
-			}
-			a.prober.Used(b.id)
-			if pass(time.Second); time.Since(a.path(b).Validated) > maxPathInterval+time.Second {
-				t.Error("the first packet did not have it asked")
-			}
-			if busy := asked(10*maxPathInterval, func() { a.prober.Used(b.id) }); busy < 9 {
-				t.Errorf("in use it was asked %d times in 10 pauses", busy)
-			}
-		})
-	}
+			return times
+		}
+		asked(time.Minute, func() {})
+		kept.Store(0)
+		idle := asked(40*maxPathInterval, func() {})
+		if idle > 3 || idle+kept.Load() < 39 {
+			t.Errorf("in 40 pauses it was asked %d times, and kept open %d times", idle, kept.Load())
+		}
+		a.prober.Used(b.id)
+		if pass(time.Second); time.Since(a.path(b).Validated) > maxPathInterval+time.Second {
+			t.Error("the first packet did not have it asked")
+		}
+		if busy := asked(10*maxPathInterval, func() { a.prober.Used(b.id) }); busy < 9 {
+			t.Errorf("in use it was asked %d times in 10 pauses", busy)
+		}
+	})
 }
 
 func TestPathWithAnotherWayIsMissedAtOnceWhileInUse(t *testing.T) {

@@ -19,7 +19,6 @@ func inLargeMesh(t *testing.T, f func(t *testing.T, n *network, a, b *host)) {
 		a.knows(lookout)
 		pass(time.Second)
 		a.knows(b)
-		a.prober.SetMayIdle(b.id, true)
 		a.prober.WatchWhileBusy([]trust.GatewayID{b.id})
 		pass(10 * time.Second)
 		f(t, n, a, b)

@@ -19,7 +19,6 @@ func idlePair(t *testing.T, cfg Config, traits Traits) (a, b *host) {
 	n.run(a, b)
 	a.prober.SetTraits(b.id, traits)
 	a.knows(b)
-	a.prober.SetMayIdle(b.id, true)
 	pass(3 * time.Minute)
 	return a, b
 }
@@ -41,10 +40,9 @@ func TestProbeRateOfAnIdlePath(t *testing.T) {
 	}{
 		"behind a NAT":        {least: 99, most: 101},
 		"without a NAT":       {cfg: Config{Untranslated: noNAT}, least: 20, most: 23},
-		"metered here":        {cfg: Config{Metered: true}, traits: Traits{KnowsMetered: true}, least: 4, most: 5},
-		"metered there":       {traits: Traits{Metered: true, KnowsMetered: true}, least: 4, most: 5},
-		"metered and watched": {traits: Traits{Metered: true, KnowsMetered: true}, watched: true, least: 4, most: 5},
-		"to an older peer":    {cfg: Config{Metered: true}, least: 20, most: 23},
+		"metered here":        {cfg: Config{Metered: true}, least: 4, most: 5},
+		"metered there":       {traits: Traits{Metered: true}, least: 4, most: 5},
+		"metered and watched": {traits: Traits{Metered: true}, watched: true, least: 4, most: 5},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			a, b := idlePair(t, row.cfg, row.traits)
@@ -68,9 +66,7 @@ func TestMeteredPathsKeepNATMappingsOpen(t *testing.T) {
 		others := n.group(2, 3)
 		n.run(append(others, a)...)
 		for _, o := range others {
-			a.prober.SetTraits(o.id, Traits{KnowsMetered: true})
 			a.knows(o)
-			a.prober.SetMayIdle(o.id, true)
 		}
 		for range 600 {
 			pass(time.Second)
@@ -92,7 +88,7 @@ func TestFirstPacketFindsADeadMeteredPath(t *testing.T) {
 	t.Parallel()
 	for watched, limit := range map[bool]time.Duration{true: 500 * time.Millisecond, false: 3100 * time.Millisecond} {
 		synctest.Test(t, func(t *testing.T) {
-			a, b := idlePair(t, Config{Metered: true}, Traits{KnowsMetered: true})
+			a, b := idlePair(t, Config{Metered: true}, Traits{})
 			if watched {
 				a.prober.Watch([]trust.GatewayID{b.id})
 			}
@@ -110,7 +106,7 @@ func TestWatchedMeteredPathGetsOneProbeForEachPacketAtMost(t *testing.T) {
 	t.Parallel()
 	for every, want := range map[time.Duration][2]uint64{10 * time.Second: {10, 11}, time.Second: {100, 101}, 50 * time.Millisecond: {400, 450}} {
 		synctest.Test(t, func(t *testing.T) {
-			a, b := idlePair(t, Config{Metered: true}, Traits{KnowsMetered: true})
+			a, b := idlePair(t, Config{Metered: true}, Traits{})
 			a.prober.Watch([]trust.GatewayID{b.id})
 			pass(time.Second)
 			got := uint64(0)
@@ -153,7 +149,7 @@ func TestMeteredRelayIsTheLastChoice(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n, a, b, relays := apart(t)
 		metered, other := via.Relayed(relays[0].id, b.id).Name(), via.Relayed(relays[1].id, b.id).Name()
-		a.prober.SetTraits(relays[0].id, Traits{Metered: true, KnowsMetered: true}) // the nearer one
+		a.prober.SetTraits(relays[0].id, Traits{Metered: true}) // the nearer one
 		pass(30 * time.Second)
 		if !a.isAt(b, other)() {
 			t.Fatalf("path %+v", a.path(b))
@@ -197,8 +193,8 @@ func TestSilentDirectPathOfARelayedMeteredPeerIsProbedRarely(t *testing.T) {
 					block(false)
 					until(t, time.Minute, "the direct path", func() bool { return a.isAt(b, y)() && b.isAt(a, x)() })
 				}
-				a.prober.SetTraits(b.id, Traits{Metered: true, KnowsMetered: true})
-				b.prober.SetTraits(a.id, Traits{Metered: true, KnowsMetered: true})
+				a.prober.SetTraits(b.id, Traits{Metered: true})
+				b.prober.SetTraits(a.id, Traits{Metered: true})
 				block(true)
 				pass(3 * time.Minute)
 				block(true)
@@ -229,8 +225,8 @@ func TestSilentDirectPathOfAMeteredPeerIsProbedAgainWhenItsRelaysFail(t *testing
 		}
 		lose(nil)
 		until(t, time.Minute, "the direct path", func() bool { return a.isAt(b, b.addrs[0])() && b.isAt(a, a.addrs[0])() })
-		a.prober.SetTraits(b.id, Traits{Metered: true, KnowsMetered: true})
-		b.prober.SetTraits(a.id, Traits{Metered: true, KnowsMetered: true})
+		a.prober.SetTraits(b.id, Traits{Metered: true})
+		b.prober.SetTraits(a.id, Traits{Metered: true})
 		lose(separate)
 		pass(meteredRetryInterval + 10*time.Second)
 		n.setDark("203.0.113.1", true)

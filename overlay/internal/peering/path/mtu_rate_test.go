@@ -27,7 +27,7 @@ func TestMTUProbesFollowTheLongPackets(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			var packets atomic.Uint32
 			cfg := Config{Metered: row.metered, MTUSizes: []int{1232, 1452}, Long: func(trust.GatewayID) uint32 { return packets.Load() }}
-			a, b := idlePair(t, cfg, Traits{KnowsMetered: true})
+			a, b := idlePair(t, cfg, Traits{})
 			probes := 0
 			a.net.mu.Lock()
 			a.net.tooLong = func(size int) bool {

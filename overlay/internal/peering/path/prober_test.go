@@ -199,11 +199,11 @@ func TestSilentAddressIsAskedLessAndLess(t *testing.T) {
 			during      time.Duration
 			least, most int
 		}{
-			{time.Minute, 4, 12},
-			{58 * time.Minute, 58 * 2, 58*2*11/10 + 8},
-			{46 * time.Hour, 46 * 120, 46 * 120 * 11 / 10},
-			{time.Hour, 0, 130}, // when the two days end
-			{10 * time.Hour, 10 * 30, 10 * 30 * 11 / 10},
+			{time.Minute, 1, 12},
+			{58 * time.Minute, 90, 110}, // the mean interval of an idle path is 35 s
+			{46 * time.Hour, 4500, 4950},
+			{time.Hour, 0, 130},        // when the two days end
+			{10 * time.Hour, 275, 305}, // 125 s
 		} {
 			got := n.arrivals("198.51.100.1", tt.during)
 			if got.probes > tt.most || got.probes < tt.least {

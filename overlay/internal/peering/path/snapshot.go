@@ -53,7 +53,7 @@ type Counters struct {
 	Limited        uint64 `json:"limited"`         // times that a rate limit delayed probes
 	Blocked        uint64 `json:"blocked"`         // times that a path passed probes and no WireGuard packets
 	Comparisons    uint64 `json:"comparisons"`     // comparisons of the loss and latency of a peer's paths
-	Withheld       uint64 `json:"withheld"`        // replies withheld on a forbidden or blocked path
+	Withheld       uint64 `json:"withheld"`        // replies withheld on a forbidden path
 }
 
 // Path returns the selected path of a peer, or false if the peer has no path.

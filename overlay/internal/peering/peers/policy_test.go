@@ -171,10 +171,10 @@ func TestConcurrentPolicyIsReported(t *testing.T) {
 		p = after(p, "# more versions than the history has")
 	}
 	offer(p, false)
-	offer(signPolicy(l, "# of an earlier release", at.Add(time.Second)), false)
+	offer(signPolicy(l, "# without a history", at.Add(time.Second)), false)
 }
 
-func TestPolicyOfADowngradedSignerDoesNotDropTheDefault(t *testing.T) {
+func TestPolicyWithoutAHistoryDoesNotDropTheDefault(t *testing.T) {
 	l := peerstest.New()
 	list := trust.SignerList{Signers: []trust.Signer{trust.NewSigner(l.CA.Delegation, "gw-two")}}
 	if err := l.Registry.StoreSigners(statetest.Must(trust.SignerVersion{Delegation: l.CA.Delegation, List: list}.Sign(l.Self.Mesh, l.CA.Issuing))); err != nil {
@@ -183,6 +183,6 @@ func TestPolicyOfADowngradedSignerDoesNotDropTheDefault(t *testing.T) {
 	closed := statetest.Must(new(policy.Closed()).Append("", l.Registry.OwnOrganisation()))
 	mustOfferPolicy(t, l, signPolicy(l, closed, time.Now()))
 	if err := l.Registry.OfferPolicy(signPolicy(l, wideACL, time.Now().Add(time.Second)).Raw); err == nil || l.Registry.Boundary() == nil {
-		t.Errorf("a policy of 0.4.0 has replaced the document: %v", err)
+		t.Errorf("the policy has replaced the document: %v", err)
 	}
 }

@@ -295,7 +295,7 @@ func (g *Registry) handleVerdict(verdict record.Verdict, r *record.Record, err e
 		g.listener.OwnRecordSeen(r)
 	case record.Refused:
 		g.report.Log.Debug("record refused", "from", string(from), "err", err)
-		if !errors.Is(err, trust.ErrEphemeralExpired) { // Release 0.2.0 passes such records on for two more hours.
+		if !errors.Is(err, trust.ErrEphemeralExpired) { // A peer whose clock is behind still passes such a record on.
 			g.report.Refuse("", "by %s: %v", from, err)
 		}
 	}

@@ -32,7 +32,7 @@ func runWithIdlePeers(t *testing.T) (s *Service, d *idleDevice, ids []trust.Gate
 	d = &idleDevice{stats: make(map[trust.ExchangeKey]wgdev.PeerStats)}
 	for n := 0; len(ids) < 2*burst; n++ {
 		if g := l.CA.Gateway(fmt.Sprint("gw-", n), "site"); l.Self.ID.Compare(g.ID) < 0 {
-			r := l.Add(g.Record(func(r *record.Record) { r.Capabilities = current }))
+			r := l.Add(g.Record(func(r *record.Record) { r.Capabilities = record.Preshares }))
 			l.SetPath(r.ID, "192.0.2.9:17946", true)
 			ids = append(ids, r.ID)
 			d.stats[r.WireGuard] = wgdev.PeerStats{LastHandshake: time.Now()}

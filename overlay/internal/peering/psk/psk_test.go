@@ -99,12 +99,10 @@ func newPair(t *testing.T, capabilities record.Capabilities) *pair {
 	return p
 }
 
-const current = record.Preshares | record.ReportsDefects
-
 func TestMismatchThatNeitherSideKnowsOfIsRenegotiated(t *testing.T) {
 	for side := range 2 {
 		synctest.Test(t, func(t *testing.T) {
-			p := newPair(t, current)
+			p := newPair(t, record.Preshares)
 			time.Sleep(time.Minute) // virtual
 			p.sides[0].mu.Lock()
 			p.sides[0].cfg.Device.(*device).key = [32]byte{1} // as in a snapshot of its memory
@@ -117,47 +115,35 @@ func TestMismatchThatNeitherSideKnowsOfIsRenegotiated(t *testing.T) {
 }
 
 func TestLostResponseIsResolvedWithoutStreams(t *testing.T) {
-	for name, c := range map[string]struct {
-		capabilities record.Capabilities
-		upgraded     []int
-		protected    bool
-	}{
-		"both are upgraded":      {current, []int{0, 1}, true},
-		"the responder is older": {record.Preshares, []int{0}, true},
-		"the initiator is older": {record.Preshares, []int{1}, false},
-	} {
-		synctest.Test(t, func(t *testing.T) {
-			p := newPair(t, c.capabilities)
-			p.sides[1].mu.Lock()
-			p.sides[1].cfg.Device.(*device).stale = true
-			p.sides[1].mu.Unlock()
-			p.downAfterLoss.Store(true)
-			p.lost <- errors.New("lost")
-			time.Sleep(time.Minute) // virtual
-			if p.agrees() || !p.failHandshakes(p.agrees, c.upgraded...) {
-				t.Fatalf("%s: want a mismatch, and then a common key", name)
+	synctest.Test(t, func(t *testing.T) {
+		p := newPair(t, record.Preshares)
+		p.sides[1].mu.Lock()
+		p.sides[1].cfg.Device.(*device).stale = true
+		p.sides[1].mu.Unlock()
+		p.downAfterLoss.Store(true)
+		p.lost <- errors.New("lost")
+		time.Sleep(time.Minute) // virtual
+		if p.agrees() || !p.failHandshakes(p.agrees, 0, 1) {
+			t.Fatal("want a mismatch, and then a common key")
+		}
+		for i, side := range p.sides {
+			if !side.Protects(p.gateways[1-i].ID, time.Now().Add(time.Minute)) {
+				t.Errorf("side %d reports no protection", i)
 			}
-			for _, i := range c.upgraded {
-				if got := p.sides[i].Protects(p.gateways[1-i].ID, time.Now().Add(time.Minute)); got != c.protected {
-					t.Errorf("%s: side %d reports protection: %v", name, i, got)
-				}
-			}
-		})
-	}
+		}
+	})
 }
 
 func TestDroppedHandshakesAndStreamsDoNotRemoveTheKey(t *testing.T) {
-	for _, capabilities := range []record.Capabilities{current, record.Preshares} {
-		synctest.Test(t, func(t *testing.T) {
-			p := newPair(t, capabilities)
-			time.Sleep(time.Minute) // virtual
-			agreed := p.key(0)
-			p.down.Store(true)
-			if agreed == [32]byte{} || p.failHandshakes(func() bool { return p.key(0) != agreed || p.key(1) != agreed }, 0, 1) {
-				t.Errorf("capabilities %b: a side gave up the key", capabilities)
-			}
-		})
-	}
+	synctest.Test(t, func(t *testing.T) {
+		p := newPair(t, record.Preshares)
+		time.Sleep(time.Minute) // virtual
+		agreed := p.key(0)
+		p.down.Store(true)
+		if agreed == [32]byte{} || p.failHandshakes(func() bool { return p.key(0) != agreed || p.key(1) != agreed }, 0, 1) {
+			t.Error("a side gave up the key")
+		}
+	})
 }
 
 func TestBothSidesEndWithOneKeyWhateverHappens(t *testing.T) {

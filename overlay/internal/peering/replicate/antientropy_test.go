@@ -149,10 +149,6 @@ func TestPeerIsSentOnlyTheBucketsOfRevocationsThatDiffer(t *testing.T) {
 	}
 	statetest.Must(a.cfg.Registry.StoreRevocations(raws[1:]))
 	statetest.Must(b.cfg.Registry.StoreRevocations(raws[:len(raws)-1]))
-	current, _ := a.cfg.Registry.Get(b.cfg.Self.ID)
-	r := *current
-	r.Sequence, r.Capabilities = r.Sequence+1, record.Tombstones
-	statetest.Must(a.cfg.Registry.Offer(statetest.Must(r.Sign(ca.Root.ID(), b.cfg.Self.Keys.Identity)), peers.FromGossip))
 	var traffic atomic.Int64
 	a.cfg.Streams = peerapitest.Pipe(func(_ trust.GatewayID, c net.Conn) { b.Serve(a.cfg.Self.ID, countingConn{c, &traffic}) })
 	if err := a.Sync(t.Context(), b.cfg.Self.ID); err != nil || a.cfg.Registry.RevocationSummary() != b.cfg.Registry.RevocationSummary() {

@@ -5,7 +5,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/wire"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/path"
@@ -79,11 +78,9 @@ func TestFirstToDetectAFailureBroadcastsIt(t *testing.T) {
 
 func TestStandbyReportCountsOnlyFromTheSameSiteAndFirstHand(t *testing.T) {
 	b, l, two, calls := newBroadcaster()
-	add := func(name, site string, c record.Capabilities) trust.GatewayID {
-		return l.Add(l.CA.Gateway(name, site).Record(func(r *record.Record) { r.Capabilities = c })).ID
-	}
-	standby, old, foreign := add("gw-standby", "two", record.ReportsFailure), add("gw-old", "two", 0), add("gw-three", "three", record.ReportsFailure)
-	for name, ids := range map[string][2]trust.GatewayID{"forwarded": {foreign, standby}, "older release": {old, old}, "another site": {foreign, foreign}} {
+	standby := l.Add(l.CA.Gateway("gw-standby", "two").Record()).ID
+	foreign := l.Add(l.CA.Gateway("gw-three", "three").Record()).ID
+	for name, ids := range map[string][2]trust.GatewayID{"forwarded": {foreign, standby}, "another site": {foreign, foreign}} {
 		b.Receive(ids[0], statetest.Must(trust.EncodeStandbyReport(two, ids[1])))
 		calls.Want(t, name)
 	}

@@ -3,33 +3,21 @@ package replicate
 import (
 	"fmt"
 	"net"
-	"strings"
 	"sync/atomic"
 	"testing"
 
 	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
-	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi/peerapitest"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state/statetest"
 )
 
-// setCapabilities gives both gateways a new record of b.
-func setCapabilities(ca *statetest.CA, a, b *AntiEntropy, capabilities record.Capabilities) {
-	current, _ := a.cfg.Registry.Get(b.cfg.Self.ID)
-	r := *current
-	r.Sequence, r.Capabilities = r.Sequence+1, capabilities
-	raw := statetest.Must(r.Sign(ca.Root.ID(), b.cfg.Self.Keys.Identity))
-	statetest.Must(a.cfg.Registry.Offer(raw, peers.FromGossip))
-	statetest.Must(b.cfg.Registry.PutOwn(raw))
-}
-
 func TestExchangeSendsDifferencesInAMeshOfThreeOrganisations(t *testing.T) {
 	testwait.Long(t)
 	ca, a, b := newPair()
 	var all []*statetest.Gateway
-	for n := range MaxComparedWithOld + 100 {
+	for n := range maxMessage/digestEntrySize + 100 {
 		if n%2000 == 0 {
 			ca.Organisation(fmt.Sprint("org", n))
 		}
@@ -54,16 +42,8 @@ func TestExchangeSendsDifferencesInAMeshOfThreeOrganisations(t *testing.T) {
 		return sent.Load()
 	}
 
-	differ()
-	if got := a.cfg.Report.Warnings(); len(got) != 1 || !strings.Contains(got[0], "gw-five runs an earlier release") {
-		t.Errorf("warnings about a peer that cannot read the whole digest: %q", got)
-	}
-	setCapabilities(ca, a, b, record.ComparesDigests)
 	if got, whole := differ(), int64(len(all)*digestEntrySize); got > whole/20 {
 		t.Errorf("two differences took %d bytes, and the whole digest has %d", got, whole)
-	}
-	if got := a.cfg.Report.Warnings(); len(got) > 0 {
-		t.Errorf("warnings after the upgrade: %q", got)
 	}
 }
 
@@ -78,7 +58,6 @@ func (c meteredConn) Read(b []byte) (int, error) {
 
 func TestMalformedAnswerToChecksumsEndsTheExchange(t *testing.T) {
 	ca, a, b := newPair()
-	setCapabilities(ca, a, b, record.ComparesDigests)
 	for n := range checksumsAbove {
 		statetest.Must(a.cfg.Registry.Offer(ca.Gateway(fmt.Sprint("gw-", n), "site").Record(), peers.FromDisk))
 	}
