@@ -173,10 +173,6 @@ type Config struct {
 	// gateway does not announce a new grant by itself. docs/reference/overrides.md lists the defaults that Strict replaces.
 	Strict bool
 
-	// Compatibility chooses the defaults of a release. Empty means the defaults of the last run, so that an upgrade does
-	// not change who reaches whom. For a new member, empty means the latest defaults.
-	Compatibility Compatibility
-
 	// TrustEphemeral lists the sites whose ephemeral members may request here what permanent members
 	// may, such as measurements and impairments. A site of another organisation is ORGANISATION/SITE.
 	TrustEphemeral []string
@@ -277,7 +273,6 @@ func (c Config) Validate() error {
 	default:
 		invalid("datapath %q: want auto, kernel, userspace or wireguard-go", c.Datapath)
 	}
-	errs = append(errs, c.Compatibility.validate())
 	switch c.PortMapping {
 	case "", PortMappingOff, PortMappingAuto:
 	default:

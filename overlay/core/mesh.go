@@ -53,8 +53,6 @@ import (
 // Mesh is a running gateway: this site's end of the network of all sites. All
 // its methods are safe for concurrent use.
 type Mesh struct {
-	compatibility Compatibility // the release whose defaults are in effect, as loaded at the start
-
 	cfg      Config         // with the defaults filled in
 	hooks    *simhook.Hooks // the simulator's hooks; outside a simulation, their fields are zero
 	boot     trust.BootID   // random for each run, so that peers can detect a restart

@@ -199,10 +199,7 @@ func (m *Mesh) load() (last lastRun, err error) {
 	if err != nil {
 		return last, err
 	}
-	m.compatibility, err = loadCompatibility(m.self, m.cfg.Compatibility, m.registry.LastOwn())
-	if err != nil {
-		return last, err
-	}
+	logUpgrade(m.report.Log, m.self, m.registry.LastOwn())
 	last.drained, err = failover.LoadDrained(m.self)
 	return last, err
 }

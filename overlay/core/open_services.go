@@ -107,7 +107,6 @@ func (m *Mesh) buildAnnouncement(e events, last lastRun) {
 		Exports:     last.exports,
 		Attached:    m.cfg.behindAttachment,
 
-		Defaults04:      m.compatibility == Compatibility04,
 		EndpointNames:   m.cfg.EndpointNames,
 		Standalone:      m.cfg.Device == DeviceNetstack,
 		LearnedPriority: m.cfg.Routing.Priority,
@@ -210,7 +209,6 @@ func (m *Mesh) buildControlLoop(e events) {
 		Exports:              m.site.Exports,
 		PeerRequestedSession: m.leaves.Called,
 		Learn:                m.cfg.Routing.Learn,
-		Compatibility:        m.compatibility.defaults(),
 		Observer:             meter,
 		Redistribute:         m.cfg.Routing.Redistribute,
 		Map:                  m.cfg.Map.table(),

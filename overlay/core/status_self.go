@@ -104,8 +104,8 @@ type SelfStatus struct {
 	Queue *QueueStatus `json:"queue,omitempty"`
 	// Strict is Config.Strict.
 	Strict bool `json:"strict,omitempty"`
-	// Compatibility is in effect; see Config.Compatibility. It is missing in the status of a gateway up to 0.5.0.
-	Compatibility Compatibility `json:"compatibility,omitempty"`
+	// Compatibility names the defaults that decide who reaches whom. meshd check compares it with those of the next release.
+	Compatibility string `json:"compatibility,omitempty"`
 }
 
 // Exclusion says why a gateway is no longer a member; the values are stable. An excluded gateway announces
@@ -153,7 +153,7 @@ func (m *Mesh) Self() SelfStatus {
 	own := m.publisher.Own()
 	c := chain.Certificate
 	s := SelfStatus{
-		Compatibility: m.compatibility,
+		Compatibility: Compatibility,
 		Strict:        m.cfg.Strict,
 		Gateway:       c.Gateway,
 		Site:          c.Site,

@@ -71,26 +71,6 @@ func Word[T ~string](r *Reader, out *T, words ...T) Read {
 	return Choice(r, out, func(w T) string { return string(w) }, words...)
 }
 
-// ExactWord is Word for words that differ little, such as releases. Its fault names all words, and not the nearest word.
-func ExactWord[T ~string](r *Reader, out *T, words ...T) Read {
-	names := make([]string, len(words))
-	for i, word := range words {
-		names[i] = string(word)
-	}
-	want := textfmt.Enumerate(names, "or")
-	return func(n *yaml.Node, field string) {
-		r.recordWords(n, names)
-		text, ok := r.text(n, field, want)
-		switch {
-		case !ok: // r.text has noted the fault
-		case slices.Contains(names, text):
-			*out = T(text)
-		default:
-			r.Fault(field, Quote(text), want)
-		}
-	}
-}
-
 // Bool reads true or false.
 func (r *Reader) Bool(out *bool) Read { return Choice(r, out, strconv.FormatBool, true, false) }
 

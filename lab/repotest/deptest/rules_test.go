@@ -116,9 +116,8 @@ var rules = []rule{
 		scope: pure, deny: effects,
 	},
 	{
-		// Before an upgrade, meshd check must read the routing rules itself, because the running gateway does not report them.
-		name:   "only hostnet, lancheck, the local back end and the lab use netlink",
-		except: []string{"overlay/internal/host/hostnet/...", "meshd/internal/lancheck", "testbed/plugin/backend/local", "lab/..."}, tests: true, deny: []string{"github.com/vishvananda/..."},
+		name:   "only hostnet, the local back end and the lab use netlink",
+		except: []string{"overlay/internal/host/hostnet/...", "testbed/plugin/backend/local", "lab/..."}, tests: true, deny: []string{"github.com/vishvananda/..."},
 	},
 	{
 		name:   "only lpm uses bart: the compiler instantiates its generic types again in every package that reaches them",

@@ -40,7 +40,7 @@ func (p *parser) schema(c *Config) []setting {
 		declare("accept", onReload, &c.Imports, resultOf(p.accept)),
 		declare("acl", onReload, &c.ACL, p.acl),
 		declare("strict", onRestart, &c.Strict, p.Bool),
-		declare("compatibility", onRestart, &c.Compatibility, p.compatibility),
+		{name: "compatibility", effect: onReload, read: p.compatibility},
 		declare("trustEphemeral", onRestart, &c.TrustEphemeral, p.trustEphemeral),
 		declare("policySigners", onRestart, &c.PolicySigners, p.policySigners),
 		declare("map", onRestart, &c.Map, p.prefixMap),

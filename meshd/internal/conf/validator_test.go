@@ -21,7 +21,7 @@ func TestSchemaAcceptsOnlyValidForms(t *testing.T) {
 	schematest.Agree(t, JSONSchema(), parseFile, map[string]bool{
 		"---\n# only a comment\n":                      true,
 		"acknowledged: [no-such-check, clock is slow]": true,
-		"compatibility: 0.4":                           true,
+		"compatibility: 0.4":                           false,
 		`compatibility: "0.5"`:                         true,
 		"compatibility: 0.6":                           false,
 		"map: {192.168.1.0/24: 10.200.7.0/24}":         true,

@@ -174,7 +174,10 @@ func (p *parser) attachedPrefixes(n *yaml.Node, field string) (out []netip.Prefi
 	return out
 }
 
-// compatibility reads a release. It does not use oneOf, whose fault would take an unknown release for a misspelt release.
-func (p *parser) compatibility(out *core.Compatibility) yamldoc.Read {
-	return yamldoc.ExactWord(&p.Reader, out, core.Compatibility04, core.Compatibility05)
+// compatibility accepts only the defaults that every gateway has. A line that asks for others is an error, because a
+// gateway that ignored the line would allow more than its operator wants.
+func (p *parser) compatibility(n *yaml.Node, field string) {
+	if !p.Keyword(n, core.Compatibility) {
+		p.Fault(field, yamldoc.Describe(n), core.Compatibility+", the only defaults of this release; docs/upgrading.md lists what they open")
+	}
 }

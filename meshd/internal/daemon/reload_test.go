@@ -38,7 +38,7 @@ var keyChanges = map[string]struct{ file, line string }{
 	"accept":              {"", "accept: [10.0.0.0/8]"},
 	"acl":                 {"", "acl: [deny from any to any]"},
 	"strict":              {"", "strict: true"},
-	"compatibility":       {"", "compatibility: 0.4"},
+	"compatibility":       {"", "compatibility: 0.5"},
 	"trustEphemeral":      {"", "trustEphemeral: [ci]"},
 	"policySigners":       {"", "policySigners: [010000000000000000000000000000ef]"},
 	"map":                 {withTUN, "map: {192.168.1.0/24: 10.128.1.0/24}"},
@@ -77,7 +77,7 @@ func TestReloadForgetsNoKey(t *testing.T) {
 			for _, files := range [][2]string{{change.file, with}, {with, change.file}} {
 				applied, restart := observeReload(t, g, files[0], files[1])
 				var want []string
-				if !applied {
+				if !applied && key != "compatibility" { // that key has one value, and changes nothing
 					want = []string{key}
 				}
 				if !slices.Equal(restart, want) {

@@ -47,10 +47,6 @@ func notes(s ctl.Status) (found []core.Finding) {
 		note("unreachable-route", "none is needed, unless such addresses are in use outside the mesh: then list the prefixes to import in accept",
 			"packets for %v of site %s are rejected (%s)%s", u.Prefix, u.Site, u.Reason, more)
 	}
-	if s.Self.Compatibility == core.Compatibility04 {
-		note("compatibility", "none is needed; docs/upgrading.md lists what \"compatibility: 0.5\" opens and closes",
-			"this gateway keeps the defaults of 0.4.0 for exits, attached routers, DNS and imports")
-	}
 	_, relayNotes := ofRelays(s) // OfStatus has the warnings
 	return slices.Concat(found, ofIssuers(s), relayNotes, ofCipher(s.Self, runtime.GOARCH))
 }

@@ -1,8 +1,8 @@
 // Package lancheck finds announced prefixes that this host has no route to. Without the
 // check, a gateway with a mistyped LAN prefix looks healthy although none of its hosts is
-// reachable. The package also has the warnings of meshd check about what an upgrade changes for the LANs of this host.
+// reachable.
 //
-// In all functions, the parameter mesh is the name of the mesh's interface. An uplink is an interface with a default route.
+// In all functions, the parameter mesh is the name of the mesh's interface.
 package lancheck
 
 import (
@@ -57,6 +57,15 @@ func warning(unrouted []netip.Prefix, connected []network, gateway string) strin
 		"To have another prefix granted, run on an issuer: meshd grants add %s CIDR. "+
 		`If it stands for a LAN that another site has too, put "map: {LAN_PREFIX: %s}" into meshd.yaml (docs/overlapping-lans.md)`,
 		strings.Join(prefixes, ", "), cmp.Or(strings.Join(networks, ", "), "no network at all"), addAddress(unrouted[0]), gateway, prefixes[0])
+}
+
+// addAddress returns the command that gives a server without a LAN an address of p.
+func addAddress(p netip.Prefix) string {
+	addr := p.Addr()
+	if !p.IsSingleIP() {
+		addr = addr.Next()
+	}
+	return fmt.Sprintf("ip address add %v/%d dev lo", addr, addr.BitLen())
 }
 
 // network is a connected network or the destination of a route.

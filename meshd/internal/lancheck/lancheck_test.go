@@ -71,18 +71,6 @@ func TestRoutesOfTheKernelAreRead(t *testing.T) {
 	}
 }
 
-func TestServerWithoutALANIsToldToAddAnAddress(t *testing.T) {
-	for prefix, want := range map[string]int{"10.99.1.0/24": 1, "10.99.0.0/24": 0, "10.99.1.7/32": 1, "10.99.0.0/32": 1, "fd99::/64": 0} {
-		unrouted := []netip.Prefix{netip.MustParsePrefix(prefix)}
-		if got := sourceWarnings(unrouted, unrouted); len(got) != want {
-			t.Errorf("%s: got %q", prefix, got)
-		}
-		if got := sourceWarnings(append(unrouted, netip.MustParsePrefix("192.168.1.0/24")), unrouted); got != nil {
-			t.Errorf("%s and a LAN: got %q", prefix, got)
-		}
-	}
-}
-
 func TestHintNamesAnAddressOfThePrefix(t *testing.T) {
 	for _, prefix := range []string{"10.99.1.0/24", "10.99.1.1/32"} {
 		if got := warning([]netip.Prefix{netip.MustParsePrefix(prefix)}, nil, "gw"); !strings.Contains(got, "ip address add 10.99.1.1/32") {

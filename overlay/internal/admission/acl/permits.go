@@ -64,10 +64,6 @@ func (s *Service) PermitsQuery(id trust.GatewayID) bool {
 		return false
 	}
 	self := registry.PolicyMember(s.cfg.Reconciler.Site().Self)
-	// With this compatibility setting, a rule that denies a member everything does not deny its queries. Only DNS rules count.
-	if s.cfg.Reconciler.Site().Compatibility.OnlyDNSRulesRefuse && !self.HasDocument {
-		rules = slices.DeleteFunc(slices.Clone(rules), func(r policy.Rule) bool { return !r.To.DNS })
-	}
 	r := policy.MatchQueryWithin(self, rules, signed, registry.PolicyMember(s.member(from)))
 	if r.To.DNS { // The packet filter never sees a DNS rule, so the hit is counted here.
 		s.cfg.Meter.Hit(r, 1)

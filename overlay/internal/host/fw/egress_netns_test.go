@@ -118,20 +118,3 @@ func TestTranslatedPacketsFromATunnelNeedARouteToAPrivateAddress(t *testing.T) {
 		t.Error("a private client behind the uplink gets no reply from a port that is forwarded into the mesh")
 	}
 }
-
-func TestDNATTargetsAreRead(t *testing.T) {
-	if !isolated(t) {
-		return
-	}
-	sh(t, `nft 'table inet own { chain c { type nat hook prerouting priority dstnat
-			udp dport 7001 dnat ip to 172.20.0.2
-			udp dport 7002 dnat ip6 to fd20::2
-			udp dport 7003 redirect to 53; }; }'`)
-	if targets, complete, err := DNATTargets("pm0"); fmt.Sprint(targets) != "[172.20.0.2 fd20::2]" || !complete || err != nil {
-		t.Errorf("got %v, %v, %v", targets, complete, err)
-	}
-	sh(t, "nft 'add rule inet own c dnat ip to udp dport map { 7004 : 172.20.0.4 }'")
-	if _, complete, err := DNATTargets("pm0"); complete || err != nil {
-		t.Errorf("with a map: got %v, %v", complete, err)
-	}
-}

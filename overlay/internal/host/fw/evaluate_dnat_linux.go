@@ -12,7 +12,7 @@ import (
 
 // This file finds out where foreign DNAT rules send a packet, by interpreting the rules. Only some properties of the packet
 // are known, so a rule matches certainly, possibly, or not at all. The search therefore collects every DNAT rule that may
-// match, and notes whether the match is certain. NAT reflection repeats only a certain rule, and DNATTargets lists them all.
+// match, and notes whether the match is certain. NAT reflection repeats only a certain rule.
 
 // dnatRule is a foreign rule that may translate the destination of a packet.
 type dnatRule struct {

@@ -166,8 +166,6 @@ type KillSwitch struct {
 	Senders []hostnet.Sender `json:"senders"`
 	// Except are the parts of the internet (site.Global) that follow the routes of the host, and do not use the exit node.
 	Except []netip.Prefix `json:"except"`
-	// Exempt are the packets that routing rules of the host keep away from the exit node.
-	Exempt []hostnet.Selector `json:"exempt,omitempty"`
 	// Mesh are the prefixes of other sites. Packets of Senders for these prefixes must not leave through Uplinks.
 	Mesh    []netip.Prefix `json:"mesh"`
 	Uplinks []string       `json:"uplinks"`

@@ -115,12 +115,6 @@ func RemoveTraces(string) error { return nil }
 // Marks returns an error that matches errors.ErrUnsupported.
 func Marks(string) (uint32, error) { return 0, unsupported() }
 
-// FindOffloading returns an error that matches errors.ErrUnsupported.
-func FindOffloading(string, []string) (*Offloading, error) { return nil, unsupported() }
-
-// DNATTargets returns an error that matches errors.ErrUnsupported.
-func DNATTargets(string) ([]netip.Addr, bool, error) { return nil, false, unsupported() }
-
 // RedirectDNS returns an error that matches errors.ErrUnsupported.
 func (*Firewall) RedirectDNS([]netip.AddrPort) error { return unsupported() }
 

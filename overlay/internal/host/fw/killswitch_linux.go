@@ -60,7 +60,7 @@ func (k kernel) setKillSwitch(link string, s KillSwitch) error {
 // The base chain lets the packets from and to the overlay pass. It also passes the packets with hostnet.ReplyMark, which
 // belong to connections that came in by an uplink. It sends the other packets of s.Senders to "kill-switch-destinations".
 // That chain rejects the packets for other sites (s.Mesh) on an uplink. It then rejects the packets for the internet
-// (site.Global), unless s.Except or s.Exempt covers them.
+// (site.Global), unless s.Except covers them.
 func (s KillSwitch) chains(link string, priority nftables.ChainPriority, withICMP bool) []chainRules {
 	if len(s.Senders) == 0 {
 		return nil
@@ -81,9 +81,6 @@ func (s KillSwitch) chains(link string, priority nftables.ChainPriority, withICM
 	for _, p := range s.Except {
 		destinations.rules = append(destinations.rules, slices.Concat(matchAddress(p, destination), accept))
 	}
-	for _, exempt := range s.Exempt {
-		destinations.rules = append(destinations.rules, slices.Concat(matchSelector(exempt), accept))
-	}
 	for _, p := range site.Global {
 		destinations.rules = append(destinations.rules, slices.Concat(matchAddress(p, destination), goTo(reject.chain.Name)))
 	}
@@ -98,22 +95,4 @@ func (s KillSwitch) chains(link string, priority nftables.ChainPriority, withICM
 		forward.rules = append(forward.rules, slices.Concat(match, goTo(destinations.chain.Name)))
 	}
 	return []chainRules{forward, destinations, mesh, reject}
-}
-
-// matchSelector matches the packets that a routing rule selects.
-func matchSelector(s hostnet.Selector) (match []expr.Any) {
-	if s.From.IsValid() {
-		match = append(match, matchAddress(s.From, source)...)
-	}
-	if s.To.IsValid() {
-		match = append(match, matchAddress(s.To, destination)...)
-	}
-	if s.Link != "" {
-		match = append(match, matchInput(s.Link)...)
-	}
-	if s.Mask != 0 {
-		match = append(match, loadPacketMark(s.Mask, 0)...)
-		match = append(match, &expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: hostOrder(s.Mark & s.Mask)})
-	}
-	return match
 }

@@ -3,8 +3,6 @@ package fw
 import (
 	"fmt"
 	"slices"
-
-	"github.com/google/nftables"
 )
 
 // A flowtable forwards the packets of established connections in the ingress hook, past all chains of the ACL
@@ -17,20 +15,6 @@ func (f *Firewall) Offloading() *Offloading {
 	f.lock()
 	defer f.unlock()
 	return f.foreignNAT.offloading
-}
-
-// FindOffloading returns a foreign chain that may offload the connections of the overlay interface link or of an attached
-// interface, or nil. It needs no running gateway, and changes nothing.
-func FindOffloading(link string, attached []string) (found *Offloading, err error) {
-	f := &Firewall{link: link}
-	err = inspectRuleset(func(rs *ruleset, chains []*nftables.Chain) {
-		rules, _ := f.readForeignRules(rs, chains)
-		found = rules.offloading(append([]string{link}, attached...))
-	})
-	if err != nil {
-		return nil, fmt.Errorf("firewall: %w", err)
-	}
-	return found, nil
 }
 
 // offloading returns the first foreign chain that may offload the connections of one of the tunnels, or nil.

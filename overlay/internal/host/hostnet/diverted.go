@@ -44,12 +44,3 @@ func otherHostInSubnet(p netip.Prefix) (netip.Addr, bool) {
 	}
 	return netip.Addr{}, false
 }
-
-// DefaultRule is a routing rule that can lead packets for the mesh to a default route outside of the overlay.
-type DefaultRule struct {
-	Priority, Table int
-	// Prefixes are the destinations in the mesh for which the table has only that default route.
-	Prefixes []netip.Prefix
-	// Fix is like Diversion.Fix.
-	Fix string
-}

@@ -3,7 +3,6 @@
 package hostnet
 
 import (
-	"fmt"
 	"net/netip"
 	"strings"
 	"testing"
@@ -77,62 +76,5 @@ func TestPolicyRoutingThatTakesTheLANAwayIsNamedWithItsCure(t *testing.T) {
 			run(t, "sh", "-ec", strings.Replace(found[0].Fix, "rule add", "rule del", 1))
 		}
 		ip(t, strings.Replace(tt.rule, "rule add", "rule del", 1))
-	}
-}
-
-func TestRuleThatLeadsToADefaultRouteIsNamedWhateverItsSelector(t *testing.T) {
-	if !isolated(t) {
-		return
-	}
-	newHost(t)
-	ip(t, "route add default dev wan0 table 50")
-	ip(t, "-6 route add default dev wan0 table 50")
-	ip(t, "route add default dev wan0 table 51")
-	ip(t, "route add 192.168.20.0/24 dev wan0 table 51")
-	ip(t, "route add default dev pm0 table 52")
-	ip(t, "route add blackhole default table 53")
-	ip(t, "route add 128.0.0.0/1 dev wan0 table 54")
-	const named = "[192.168.20.0/24]"
-	for rules, want := range map[string]string{
-		"priority 500 lookup 50":                                                 named,
-		"priority 500 ipproto udp dport 5060 lookup 50":                          named,
-		"priority 500 sport 5060 lookup 50":                                      named,
-		"priority 500 tos 0x10 lookup 50":                                        named,
-		"priority 500 uidrange 0-0 lookup 50":                                    named,
-		"priority 500 iif lo lookup 50":                                          named,
-		"priority 500 not fwmark 5 lookup 50":                                    named,
-		"priority 500 not to 192.168.20.0/24 fwmark 5 lookup 50":                 named,
-		"priority 500 not to 192.168.20.0/24 lookup 50":                          "",
-		"priority 500 to 192.168.20.0/25 lookup 50":                              "[192.168.20.0/25]",
-		"priority 500 to 10.0.0.0/8 lookup 50":                                   "",
-		"priority 500 lookup 50 suppress_prefixlength 0":                         "",
-		"priority 500 lookup 51":                                                 "",
-		"priority 500 lookup 52":                                                 "",
-		"priority 500 lookup 53":                                                 "",
-		"priority 500 lookup 54":                                                 named,
-		"priority 500 lookup 55":                                                 "",
-		"priority 40000 lookup 50":                                               "",
-		"priority 40000 lookup 50; priority 9 goto 40000":                        named,
-		"priority 500 lookup 50; priority 9 lookup main suppress_prefixlength 0": "",
-		"priority 500 lookup 50; priority 9 to 192.168.0.0/16 lookup main":       "",
-		"priority 500 lookup 50; priority 9 dport 22 lookup main":                named,
-		"priority 500 dport 22 lookup 50; priority 9 dport 22 lookup main":       "",
-		"-6 priority 500 dport 5060 lookup 50":                                   "[fd20::/64]",
-	} {
-		change := func(verb string) {
-			for rule := range strings.SplitSeq(rules, "; ") {
-				ip(t, strings.Replace(rule, "priority", "rule "+verb+" priority", 1))
-			}
-		}
-		change("add")
-		found, err := DefaultRules("pm0", []netip.Prefix{netip.MustParsePrefix("192.168.20.0/24"), netip.MustParsePrefix("fd20::/64")})
-		got := ""
-		for _, r := range found {
-			got += fmt.Sprint(r.Prefixes)
-		}
-		if err != nil || got != want {
-			t.Errorf("%s: got %q, %v, want %q", rules, got, err, want)
-		}
-		change("del")
 	}
 }

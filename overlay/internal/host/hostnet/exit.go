@@ -38,12 +38,3 @@ type Sender struct {
 	From netip.Prefix `json:"from"`
 	Link string       `json:"link,omitempty"`
 }
-
-// Selector describes the packets of a routing rule. A field with the zero value selects all packets.
-type Selector struct {
-	From netip.Prefix `json:"from,omitzero"`
-	To   netip.Prefix `json:"to,omitzero"`
-	Link string       `json:"link,omitempty"` // the incoming interface
-	Mark uint32       `json:"mark,omitempty"`
-	Mask uint32       `json:"mask,omitempty"`
-}

@@ -22,8 +22,6 @@ type Facts struct {
 	PolicyDefaults []HostRoute
 	// PolicyRoutes are the routes of all other tables than main that a foreign rule selects for some packets.
 	PolicyRoutes []HostRoute
-	// BeforeExit describes the packets that a foreign rule selects before the rules of Exit can send them to the exit node.
-	BeforeExit []Selector
 	// Bypass holds the installed bypass routes, see [Host.SetBypass].
 	Bypass []BypassRoute
 	// LAN are our routes through hosts of LANs. They collide with nothing.

@@ -1,7 +1,6 @@
 package hostnet
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -13,8 +12,7 @@ import (
 // maxPolicyRoutes bounds Facts.PolicyRoutes for one table and family. Default routes do not count.
 const maxPolicyRoutes = 1024
 
-// readPolicyRouting reads the host's policy rules, and sets two fields of f. PolicyRoutes gets the routes of each table
-// that a foreign rule looks up. BeforeExit gets the selectors of the rules that precede the first rule of Exit.
+// readPolicyRouting sets f.PolicyRoutes to the routes of each table that a foreign rule looks up.
 // A host without policy routing pays only for one listing of its rules.
 func (h *Host) readPolicyRouting(f *Facts, names map[int]string) error {
 	for _, family := range families {
@@ -28,9 +26,6 @@ func (h *Host) readPolicyRouting(f *Facts, names map[int]string) error {
 		// skip has the tables that need no listing: our own tables, and those that an earlier rule has named.
 		skip := []int{unix.RT_TABLE_UNSPEC, bypassTable(h.cfg.Link), exitTable(h.cfg.Link)}
 		for _, rule := range rules {
-			if s, ok := selectorOf(rule, family); ok && rule.Priority < reversePathPriority {
-				f.BeforeExit = append(f.BeforeExit, s)
-			}
 			if !isForeign(rule) || slices.Contains(skip, rule.Table) {
 				continue
 			}
@@ -43,27 +38,6 @@ func (h *Host) readPolicyRouting(f *Facts, names map[int]string) error {
 		}
 	}
 	return nil
-}
-
-// selectorOf describes the packets that a rule selects. It returns false for a rule that selects all packets or only
-// those of this host, for an inverted rule, and for a rule that cannot lead to a default route.
-func selectorOf(r netlink.Rule, family int) (s Selector, ok bool) {
-	if r.Src != nil {
-		s.From = prefixOf(r.Src, family)
-	}
-	if r.Dst != nil {
-		s.To = prefixOf(r.Dst, family)
-	}
-	if r.Mark != 0 {
-		s.Mark = r.Mark
-		s.Mask = *cmp.Or(r.Mask, new(^uint32(0))) // a rule without a mask compares all bits
-	}
-	s.Link = r.IifName
-	selectsAll := s == Selector{}
-	selectsOnlyThisHost := r.IifName == "lo"
-	// SuppressPrefixlen is negative unless the rule has suppress_prefixlength, which always suppresses a default route.
-	mayUseDefaultRoute := r.SuppressPrefixlen < 0 && r.Table != unix.RT_TABLE_LOCAL
-	return s, !selectsAll && !r.Invert && !selectsOnlyThisHost && mayUseDefaultRoute
 }
 
 // listForeignTable returns the unicast routes of a table. Beyond maxPolicyRoutes, it adds only default routes.

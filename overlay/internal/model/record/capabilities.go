@@ -61,7 +61,7 @@ const (
 	Strict          Capabilities = 1 << 45 // denies other organisations by default, and announces later grants only if told to
 	HasLocalAllow   Capabilities = 1 << 46 // has a local allow rule
 	HasLocalRules   Capabilities = 1 << 47 // has any local rule
-	KeepsDefaults04 Capabilities = 1 << 51 // has the defaults of site.Release04; only the gateway itself reads the bit
+	KeepsDefaults04 Capabilities = 1 << 51 // only in a stored record of 0.6.0: the gateway had the defaults of 0.4.0
 )
 
 // The state, which changes while a gateway runs.

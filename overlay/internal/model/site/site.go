@@ -16,10 +16,8 @@ import (
 
 // Model is the site of this gateway. It is immutable. Its addresses are those of the mesh unless a field says otherwise.
 type Model struct {
-	// Compatibility has the defaults that this gateway keeps from an earlier release.
-	Compatibility Compatibility
-	Self          Member   // this gateway; may be newer than its published record
-	Others        []Member // the other members of the site, with valid records, whether they answer or not
+	Self   Member   // this gateway; may be newer than its published record
+	Others []Member // the other members of the site, with valid records, whether they answer or not
 	// Attachments are the interfaces of this gateway that lead to attached peers.
 	Attachments []Attachment
 	// Map is the 1:1 NAT between the addresses in the LANs of this gateway and their addresses in the mesh.

@@ -70,7 +70,6 @@ type Config struct {
 	Preshares   bool              // the device takes preshared keys
 	Metered     bool              // the uplink is paid by volume
 	Standalone  bool              // the initial value of SetStandalone
-	Defaults04  bool              // the value of record.KeepsDefaults04
 	Software    string
 	Names       func() [32]byte          // returns record.Record.Names; may be nil
 	Homes       func() []trust.GatewayID // returns record.Record.Homes; may be nil
@@ -312,9 +311,6 @@ func (p *Publisher) Draft() record.Record {
 	}
 	if p.cfg.Unconfirmed != nil && p.cfg.Unconfirmed() {
 		r.Capabilities |= record.PolicyUnconfirmed
-	}
-	if p.cfg.Defaults04 {
-		r.Capabilities |= record.KeepsDefaults04
 	}
 	if p.cfg.ECN {
 		r.Capabilities |= record.PropagatesECN

@@ -120,7 +120,7 @@ func clientAddr(a net.Addr) netip.Addr {
 //   - A client that may not use the mesh is refused.
 //   - A client at another site gets only the names of the mesh and of the granted domains.
 //   - A local client, on this host or in a LAN of this site, also gets other names. It gets all other names if an exit
-//     node or upstream servers are configured, and otherwise only public names, unless NoPublicNames is set.
+//     node or upstream servers are configured, and otherwise only public names.
 //   - An attached peer gets all names.
 //
 // Local clients get the LAN addresses of mapped hosts. Attached peers, whose packets are translated, get the mesh addresses.
@@ -157,7 +157,7 @@ func (s *Service) Answer(ctx context.Context, client netip.Addr, query *dns.Msg)
 		reply.RecursionAvailable = true
 	case attached, local && s.hasResolverConfigured():
 		s.fill(ctx, reply, q, local, allOtherNames)
-	case local && !s.cfg.Routes.Site().Compatibility.NoPublicNames:
+	case local:
 		s.fill(ctx, reply, q, local, publicNames)
 	default:
 		s.fill(ctx, reply, q, local, noOtherNames)

@@ -34,9 +34,7 @@ func (c *Reconciler) importFilter() engine.ImportFilter {
 	c.mu.Unlock()
 	own := c.cfg.Self.Chain().Delegation
 	f.Organisation = own.Organisation
-	if !c.cfg.Compatibility.OwnPrefixesAreForeign {
-		f.Ranges = own.Ranges // strict never refuses the address ranges of this gateway's organisation
-	}
+	f.Ranges = own.Ranges // strict never refuses the address ranges of this gateway's organisation
 	// The boundary is the part of the document that declares the default verdict and the imports.
 	if b := c.cfg.Registry.Boundary(); b != nil && b.Imports != nil {
 		f.Declared = []engine.Import{} // an empty list accepts no route of another organisation, whereas nil accepts all

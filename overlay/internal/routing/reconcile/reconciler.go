@@ -81,7 +81,6 @@ type Config struct {
 	// Exports reports whether the site is to learn the routes of the mesh from this gateway. Nil means never.
 	Exports func() bool
 
-	Compatibility    site.Compatibility
 	Map              netmap.Table
 	Redistribute     bool           // a routing daemon redistributes the attached prefixes too
 	AttachedPrefixes []netip.Prefix // the initial value of SetAttachedPrefixes

@@ -55,7 +55,6 @@ func (c *Reconciler) buildSite(in engine.Inputs) *site.Model {
 		Attached:  site.AttachedOf(attachments, attachedPrefixes),
 		Exit:      c.offeredExit(),
 	}
-	m.Compatibility = c.cfg.Compatibility
 	m.Self.Clients = site.ClientsOf(attachments, m.Self.Granted)
 	m.HostRouted = c.hostRouted()
 	m.HostNetworks = c.hostNetworks()

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
-	"strings"
 	"testing"
 	"time"
 
@@ -141,20 +140,10 @@ func TestRouteThatAnUplinkHasPushedNamesNoPrefix(t *testing.T) {
 		if got := pushedWarnings(facts, e, State{}); (len(got) > 0) != dropsForOtherSite {
 			t.Errorf("%s: the gateway warns of %v", name, got)
 		}
-		facts.Interfaces = append(facts.Interfaces, card("lan0", "10.2.1.1/24"))
-		old := OlderGateway{Remote: e.Mesh, Announced: e.Own, Granted: e.Own}
-		if got := pushedRouteWarnings(facts, old); (len(got) == 0) != tt.named {
-			t.Errorf("%s: meshd check warns of %q", name, got)
-		}
-		route.Protocol = static
-		facts.Routes = facts.Routes.With(route)
-		if got := pushedRouteWarnings(facts, old); len(got) > 0 {
-			t.Errorf("%s: beside a static route, meshd check warns of %q", name, got)
-		}
 	}
 }
 
-func TestCheckNamesTheDNATTargetsThatTheUpgradeCloses(t *testing.T) {
+func TestPrivateNetworksOnAnUplinkAreConnectedOrRoutedByTheOperator(t *testing.T) {
 	route := func(prefix, link string, protocol int) hostnet.HostRoute {
 		router := netip.MustParseAddr("192.168.0.1")
 		return hostnet.HostRoute{Prefix: netip.MustParsePrefix(prefix), Interface: link, NextHop: router, Protocol: protocol}
@@ -165,25 +154,8 @@ func TestCheckNamesTheDNATTargetsThatTheUpgradeCloses(t *testing.T) {
 		Routes: hostnet.NewRouteTable(route("0.0.0.0/0", "wan0", dhcp), route("192.168.0.0/24", "wan0", hostnet.ProtocolKernel),
 			route("172.21.0.0/24", "wan0", static), route("172.22.0.0/24", "wan0", dhcp), route("172.23.0.0/24", "lan0", static)),
 	}
-	old := OlderGateway{Remote: prefixes("10.3.0.0/16"), Announced: prefixes("10.2.0.0/16"), Granted: prefixes("10.2.0.0/16")}
-	if got := fmt.Sprint(routedPrivate(facts, egressAfterRestart(facts, old))); got != "[{wan0 172.21.0.0/24} {wan0 192.168.0.0/24}]" {
+	e := fw.Egress{Uplinks: []string{"wan0"}, Mesh: prefixes("10.3.0.0/16"), Own: prefixes("10.2.0.0/16")}
+	if got := fmt.Sprint(routedPrivate(facts, e)); got != "[{wan0 172.21.0.0/24} {wan0 192.168.0.0/24}]" {
 		t.Errorf("the private networks on the uplink are %s", got)
-	}
-	besideRouter := old
-	besideRouter.Granted = prefixes("10.2.0.0/16", "192.168.0.0/24")
-	for target, closed := range map[string]bool{
-		"172.20.0.2": true, "172.22.0.2": true,
-		"172.19.0.1": false, "172.21.0.2": false, "172.23.0.2": false, "192.168.0.9": false, "10.3.0.2": false, "198.51.100.2": false,
-	} {
-		targets := []netip.Addr{netip.MustParseAddr(target)}
-		if got := dnatWarnings(facts, old, targets, true); strings.Contains(fmt.Sprint(got), target) != closed {
-			t.Errorf("%s: meshd check warns of %q", target, got)
-		}
-		if got := dnatWarnings(facts, besideRouter, targets, false); len(got) > 0 {
-			t.Errorf("%s: beside the router, meshd check warns of %q", target, got)
-		}
-	}
-	if len(dnatWarnings(facts, old, nil, false)) == 0 {
-		t.Error("meshd check is silent about a rule that it cannot read")
 	}
 }

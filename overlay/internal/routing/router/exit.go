@@ -42,7 +42,7 @@ func (h *kernel) exitRules(want State, onHost hostnet.Facts) (exit fw.Exit, clie
 	// Besides the default routes, an exit uses the host's routes to particular networks of the internet, such as a leased line.
 	// It leaves out a route that stays within the host, or that leads to a granted prefix.
 	public := slices.DeleteFunc(onHost.PublicRoutes(), func(r hostnet.HostRoute) bool {
-		return want.Site.Compatibility.ExitUsesDefaultRoutes || !onHost.LeavesHost(r) || cidr.CoveredBy(r.Prefix, granted)
+		return !onHost.LeavesHost(r) || cidr.CoveredBy(r.Prefix, granted)
 	})
 	exit.Uplinks = hostnet.Links(slices.Concat(onHost.Uplinks(), public))
 	for _, link := range exit.Uplinks {

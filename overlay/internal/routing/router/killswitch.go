@@ -44,9 +44,6 @@ func (h *kernel) killSwitch(want State, onHost hostnet.Facts) fw.KillSwitch {
 	if len(s.Senders) == 0 {
 		return s
 	}
-	if want.Site.Compatibility.RulesBypassExit { // as in release 0.4.0, earlier routing rules of the host may exempt packets
-		s.Exempt = onHost.BeforeExit
-	}
 	s.Mesh = withoutHostRoutes(want.Held(), want.Overlay, onHost)
 	s.Uplinks = hostnet.Links(onHost.Uplinks())
 	if len(s.Uplinks) == 0 { // the default route is missing at boot, and while its link is configured again
@@ -115,9 +112,8 @@ func parseKillSwitch(data []byte) (stored storedKillSwitch, _ error) {
 	}
 	hasLongSenderLink := slices.ContainsFunc(stored.Senders, func(s hostnet.Sender) bool { return len(s.Link) > maxLinkName })
 	hasBadUplink := slices.ContainsFunc(stored.Uplinks, func(name string) bool { return name == "" || len(name) > maxLinkName })
-	hasLongExemptLink := slices.ContainsFunc(stored.Exempt, func(s hostnet.Selector) bool { return len(s.Link) > maxLinkName })
 	hasBadInterface := stored.Interface == "" || len(stored.Interface) > maxLinkName
-	if hasBadInterface || hasLongSenderLink || hasLongExemptLink || hasBadUplink {
+	if hasBadInterface || hasLongSenderLink || hasBadUplink {
 		return stored, errors.New("an interface name is missing or too long")
 	}
 	lacksSource := slices.ContainsFunc(stored.Senders, func(s hostnet.Sender) bool { return !s.From.IsValid() })

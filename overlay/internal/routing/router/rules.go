@@ -59,9 +59,7 @@ func (h *kernel) firewallRules(want State, onHost hostnet.Facts) fw.Desired {
 		rules.Expiries = want.Expiries()
 	}
 	rules.Source = h.sourceAddress(want, onHost)
-	if !want.Site.Compatibility.TunnelAddressesStay {
-		rules.PeerSources = peerSources(attached, want.Announced)
-	}
+	rules.PeerSources = peerSources(attached, want.Announced)
 	rules.CountUntracked = true
 	rules.CountSources = len(want.Site.Redundant()) > 0
 	rules.CountTransit = rules.CountSources || h.paired.Load() // at a gateway without a standby, lossMonitor decides

@@ -72,7 +72,7 @@ var Roles = map[string]Role{
 	"drained":            Local,
 }
 
-// FileCompatibility exists while a gateway keeps the defaults of an earlier release.
+// FileCompatibility is left by release 0.6.0 if the gateway had the defaults of 0.4.0. The next start deletes it.
 const FileCompatibility = "compatibility"
 
 // fileInventory lets the gateway tell a lost Replicated file from a file that never existed. It also records a loss across

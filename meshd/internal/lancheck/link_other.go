@@ -1,7 +1,0 @@
-//go:build !linux
-
-package lancheck
-
-func linkKind(int) string { return "" }
-
-func isPort(int) bool { return false }
