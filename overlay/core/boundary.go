@@ -11,7 +11,6 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/engine"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/wire"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/names"
-	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 )
 
 // Import is an entry of the import filter, with which a gateway limits the routes and DNS domains that it accepts from
@@ -30,23 +29,6 @@ type Import struct {
 	Domain string `json:"domain,omitempty"`
 }
 
-// SetAccept replaces the import filter: it sets Config.Accept and empties Config.Imports.
-//
-// Deprecated: Only meshd needs this method. It keeps working.
-func (m *Mesh) SetAccept(accept []netip.Prefix) error { return m.SetImports(allImports(accept, nil)) }
-
-// SetImports replaces the import filter: it sets Config.Imports and empties Config.Accept.
-//
-// Deprecated: Only meshd needs this method. It keeps working.
-func (m *Mesh) SetImports(imports []Import) error {
-	if err := cmp.Or(loop.Closed(m.stopped), checkImports(imports)); err != nil {
-		return err
-	}
-	m.reconciler.SetImports(engineImports(nil, imports))
-	m.names.SetImports(domainImports(nil, imports))
-	return nil
-}
-
 // InitialGrants returns the granted prefixes that this gateway already had at its start. With Config.Strict, these are
 // the prefixes of its first start with Config.Strict. A strict gateway announces a later grant only if Config.Routes or
 // SetRoutes lists it, so that an issuer alone cannot make the gateway announce more.
@@ -60,15 +42,15 @@ func allImports(accept []netip.Prefix, imports []Import) []Import {
 }
 
 // engineImports returns the import filter for package engine, which computes the routes: the entries that have a prefix.
-func engineImports(accept []netip.Prefix, imports []Import) []engine.Import {
-	prefixes := slices.DeleteFunc(allImports(accept, imports), func(i Import) bool { return i.Domain != "" })
+func engineImports(imports []Import) []engine.Import {
+	prefixes := slices.DeleteFunc(slices.Clone(imports), func(i Import) bool { return i.Domain != "" })
 	return convert(prefixes, func(i Import) engine.Import { return engine.Import{Prefix: i.Prefix, From: i.From} })
 }
 
 // domainImports returns the import filter for domains. An entry for a prefix stays in the result without a domain, because
 // any entry makes the filter restrict the domains.
-func domainImports(accept []netip.Prefix, imports []Import) []names.Import {
-	return convert(allImports(accept, imports), func(i Import) names.Import { return names.Import{Domain: i.Domain, From: i.From} })
+func domainImports(imports []Import) []names.Import {
+	return convert(imports, func(i Import) names.Import { return names.Import{Domain: i.Domain, From: i.From} })
 }
 
 func checkImports(imports []Import) error {
@@ -92,9 +74,8 @@ func checkImports(imports []Import) error {
 	return errors.Join(errs...)
 }
 
-// checkBoundary validates the settings that limit what other gateways may do here: the import filter and TrustEphemeral.
-func (c Config) checkBoundary() error {
-	errs := []error{checkImports(allImports(c.Accept, c.Imports))}
+func (c Config) checkTrustEphemeral() error {
+	var errs []error
 	for _, site := range c.TrustEphemeral {
 		for _, name := range strings.SplitN(site, "/", 2) {
 			if err := wire.CheckName(name); err != nil {

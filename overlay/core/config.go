@@ -183,7 +183,7 @@ type Config struct {
 
 	// SNAT lists the announced prefixes whose hosts see this gateway's address as the source of connections from the
 	// mesh and from attached peers, so that the replies need no route. 0.0.0.0/0 and ::/0 stand for all prefixes of a
-	// family. It needs DeviceTUN, without KeepHost. SetSNAT changes it later.
+	// family. It needs DeviceTUN, without KeepHost.
 	SNAT []netip.Prefix
 
 	// OfferExit forwards traffic from the mesh and from attached peers to the internet, if the certificate permits
@@ -213,19 +213,21 @@ type Config struct {
 	// has set forwarding and MSS clamping. Ignored without a TUN device.
 	KeepHost bool
 
-	// Shaping limits the rate at which this gateway sends. SetShaping changes it later.
+	// Shaping limits the rate at which this gateway sends.
 	Shaping Shaping
 
 	// Relaying limits what this gateway relays between other gateways. It relays only if its
 	// certificate permits that, see TicketRequest.Relay.
 	Relaying Relaying
 	// Paths pin or forbid direct and relayed paths to peers; none means the best path to each.
-	// SetPaths changes them later.
 	Paths []PathRule
 	// ImpairAllow are the organisations whose gateways may impair the packets that this gateway sends, or Everywhere.
 	// To impair packets is to add delay or loss for WAN emulation; see TestBed.
 	// By default no organisation may, not even that of this gateway. The founder's organisation has the name of the mesh.
 	ImpairAllow []string
+	// Acknowledged names the findings that the operator has accepted, which the status then shows as notes. Each entry
+	// is the name of a check, optionally followed by a space and a part of the cause.
+	Acknowledged []string
 	// CertificateLifetime is the lifetime of the certificates that this gateway issues, from two minutes to 30 days;
 	// zero means 30 days.
 	CertificateLifetime time.Duration
@@ -284,7 +286,6 @@ func (c Config) Validate() error {
 	if l := c.CertificateLifetime; l != 0 && (l < MinCertificateLifetime || l > MaxCertificateLifetime) {
 		invalid("certificate lifetime %v: want %v to %v", l, MinCertificateLifetime, MaxCertificateLifetime)
 	}
-	errs = append(errs, c.Shaping.check(c.Device, c.Datapath))
 	if err := c.Relaying.check(); err != nil {
 		invalid("%w", err)
 	}
@@ -315,11 +316,8 @@ func (c Config) Validate() error {
 			invalid("seed %v: %w", e, err)
 		}
 	}
-	errs = append(errs, validateRoutes(c.Routes), validateAttachedPrefixes(c.AttachedPrefixes), c.Offload.check(), validatePaths(c.Paths))
-	errs = append(errs, c.Names.settings().Validate(), c.checkMap(), c.checkSNAT(c.SNAT), c.checkExit(), c.checkRouting(), c.checkBoundary())
-	if err := CheckACL(c.ACL); err != nil {
-		invalid("acl: %v", err)
-	}
+	errs = append(errs, validateRoutes(c.Routes), validateAttachedPrefixes(c.AttachedPrefixes), c.Offload.check(), c.checkSettings(c.Settings()))
+	errs = append(errs, c.Names.settings().Validate(), c.checkMap(), c.checkExit(), c.checkRouting(), c.checkTrustEphemeral())
 	return errors.Join(errs...)
 }
 

@@ -22,10 +22,4 @@ type Finding struct {
 // String returns the finding as a line of Status.Warnings.
 func (f Finding) String() string { return finding.Finding(f).String() }
 
-// SetAcknowledged names the findings that the operator has accepted, which the status then shows as notes. Each entry
-// is the name of a check, optionally followed by a space and a part of the cause.
-//
-// Deprecated: Only meshd needs this method. It keeps working.
-func (m *Mesh) SetAcknowledged(entries []string) { m.report.Acknowledge(entries) }
-
 func publicFinding(f finding.Finding) Finding { return Finding(f) }

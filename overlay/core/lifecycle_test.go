@@ -179,7 +179,7 @@ func TestCloseMayBeCalledByMany(t *testing.T) {
 		_, listenErr := m.Listen("tcp", ":80")
 		_, packetErr := m.ListenPacket("udp", ":80")
 		for what, err := range map[string]error{
-			"set routes": m.SetRoutes(t.Context(), nil), "set accept": m.SetAccept(nil), "ticket": ticketErr,
+			"set routes": m.SetRoutes(t.Context(), nil), "set accept": setAccept(t, m, nil), "ticket": ticketErr,
 			"dial": dialErr, "listen": listenErr, "listen packet": packetErr,
 		} {
 			if !errors.Is(err, core.ErrClosed) {

@@ -59,7 +59,9 @@ type Mesh struct {
 	started  time.Time
 	datapath router.Datapath // the WireGuard implementation that Open has chosen
 	trust    Trust
-	localACL atomic.Pointer[[]string] // the rules of the last SetACL; nil before the first call
+
+	settings      atomic.Pointer[Settings] // replaces these fields of cfg; never nil
+	reconfiguring chan struct{}            // a lock that a context can interrupt; only its holder may replace settings
 
 	// The components (docs/dev/architecture.md). open*.go build them; wiring.go passes their events on.
 	self            *state.Identity        // this gateway's keys, certificate and store

@@ -62,6 +62,8 @@ func newMesh(ctx context.Context, cfg Config) *Mesh {
 		activity: loop.NewActivity(),
 	}
 	m.trust = Trust{m}
+	m.settings.Store(new(m.cfg.Settings()))
+	m.reconfiguring = make(chan struct{}, 1)
 	m.unrouted = leaves.NewUnrouted()
 	m.hostChanged = loop.NewTrigger()
 	m.certificateDue = loop.NewTrigger()
@@ -118,6 +120,7 @@ func (r *rollback) run(err error) error {
 // previous is nil unless this process takes over from another process.
 func (m *Mesh) applyFirstState(ctx context.Context, previous *takeoverState) error {
 	m.warnOfDamage(state.Cache, state.Replicated, state.Local)
+	m.report.Acknowledge(m.cfg.Acknowledged)
 	if err := m.acl.SetLocal(m.cfg.ACL); err != nil {
 		return err
 	}

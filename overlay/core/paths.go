@@ -8,7 +8,6 @@ import (
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/path"
-	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 )
 
 // PathRule limits the paths to some peers to one kind, direct or relayed. Without a rule, the gateway probes all paths to
@@ -56,15 +55,6 @@ type PathStatus struct {
 	State   string         `json:"state"` // up, down, blocked, lossy or slow
 	RTT     time.Duration  `json:"rttNanos"`
 	Loss    float64        `json:"loss"` // of recent probes, over the round trip, 0…1
-}
-
-// SetPaths replaces Config.Paths. A path in use that the rules forbid is given up at once.
-func (m *Mesh) SetPaths(rules []PathRule) error {
-	if err := errors.Join(loop.Closed(m.stopped), validatePaths(rules)); err != nil {
-		return err
-	}
-	m.prober.SetRules(proberRules(rules))
-	return nil
 }
 
 var pathUses = map[PathUse]path.Use{"": path.UseAuto, PathUseAuto: path.UseAuto, PathUseDirect: path.UseDirect, PathUseRelay: path.UseRelay}

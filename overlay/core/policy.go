@@ -1,7 +1,6 @@
 package core
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"net/netip"
@@ -13,7 +12,6 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
-	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 )
 
 // MaxPolicy is the maximum length of an ACL in bytes.
@@ -123,22 +121,6 @@ func CheckACL(rules []string) error {
 	_, err := policy.ParseLocal("", rules)
 	return err
 }
-
-// SetACL replaces the local rules, Config.ACL. Errors: ErrClosed, and those of CheckACL.
-func (m *Mesh) SetACL(rules []string) error {
-	if err := loop.Closed(m.stopped); err != nil {
-		return err
-	}
-	defer events{m}.PolicyChanged() // has the reconciler install the rules
-	if err := m.acl.SetLocal(rules); err != nil {
-		return err
-	}
-	m.localACL.Store(new(slices.Clone(rules)))
-	return nil
-}
-
-// ACL returns the local rules: those of the last SetACL, or else Config.ACL.
-func (m *Mesh) ACL() []string { return slices.Clone(*cmp.Or(m.localACL.Load(), &m.cfg.ACL)) }
 
 // CheckPolicy validates an ACL without applying it. The error lists the syntax errors or the failed tests. The warnings
 // list the rules that have no effect in the mesh as it is now. Each message begins with file.

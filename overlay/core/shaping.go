@@ -8,8 +8,6 @@ import (
 	"github.com/planetmesh/planetmesh/internal/diagnostics/inputerr"
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/fq"
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/wgdev"
-	"github.com/planetmesh/planetmesh/overlay/internal/peering/shaping"
-	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 	"github.com/planetmesh/planetmesh/planet"
 )
 
@@ -62,27 +60,6 @@ func (s Shaping) check(device DeviceKind, datapath Datapath) error {
 		return inputerr.Shaping.Errorf(
 			"shaping: %w: data path %s cannot shape; start the gateway with datapath userspace", ErrUnsupported, datapath)
 	}
-	return nil
-}
-
-// CheckShaping returns the error that SetShaping would: ErrUnsupported if the running data path cannot shape,
-// ErrClosed, or that s is not valid.
-//
-// Deprecated: Only meshd needs this method. It keeps working.
-func (m *Mesh) CheckShaping(s Shaping) error {
-	datapath := m.cfg.Datapath
-	if m.datapath.Kind != "" { // the data path that Open has chosen counts, because the configuration may say auto
-		datapath = Datapath(m.datapath.Kind)
-	}
-	return errors.Join(loop.Closed(m.stopped), s.check(m.cfg.Device, datapath))
-}
-
-// SetShaping replaces Config.Shaping at once. Its errors are those of CheckShaping.
-func (m *Mesh) SetShaping(s Shaping) error {
-	if err := m.CheckShaping(s); err != nil {
-		return err
-	}
-	m.shaping.Set(shaping.Setting(s))
 	return nil
 }
 

@@ -81,7 +81,7 @@ func TestShapingEndsBufferbloat(t *testing.T) {
 			t.Fatalf("without shaping: delay %v, warnings %q; want bufferbloat and its warning", delay, p.b.Status().Warnings)
 		}
 		for _, shaping := range []core.Shaping{{Auto: true}, {Upload: 1_900_000}} {
-			if err := p.b.SetShaping(shaping); err != nil {
+			if err := setShaping(t, p.b, shaping); err != nil {
 				t.Fatal(err)
 			}
 			// The automatic rate rises and falls in cycles of about four seconds: measure over several.
@@ -95,7 +95,7 @@ func TestShapingEndsBufferbloat(t *testing.T) {
 				t.Errorf("%v: status has shaping %q, queues %+v and %+v", shaping, s.Self.Shaping, all, peer)
 			}
 		}
-		if err := p.b.SetShaping(core.Shaping{Upload: 1}); err == nil || p.b.Status().Self.Shaping != "1.9mbit" {
+		if err := setShaping(t, p.b, core.Shaping{Upload: 1}); err == nil || p.b.Status().Self.Shaping != "1.9mbit" {
 			t.Errorf("a rate that is too low: error %v, shaping %q", err, p.b.Status().Self.Shaping)
 		}
 	})
@@ -105,7 +105,7 @@ func TestAutoLeavesALineWithVaryingDelayAlone(t *testing.T) {
 	testwait.Long(t)
 	t.Parallel()
 	withPrograms(t, nil, nil, func(t *testing.T, p *programs) {
-		if err := p.b.SetShaping(core.Shaping{Auto: true}); err != nil {
+		if err := setShaping(t, p.b, core.Shaping{Auto: true}); err != nil {
 			t.Fatal(err)
 		}
 		const duration, step = 15 * time.Second, 2 * time.Millisecond
@@ -132,7 +132,7 @@ func TestShapingIsRefusedWhereItWouldHaveNoEffect(t *testing.T) {
 	auto := core.Shaping{Auto: true}
 	for _, cfg := range []core.Config{{Device: core.DeviceNone}, {Datapath: core.DatapathWireGuardGo}} {
 		cfg.Store, cfg.LocalAddrs = mustInit(t, "one"), loopback
-		if m := mustOpen(t, cfg); !errors.Is(m.SetShaping(auto), core.ErrUnsupported) || m.Status().Self.Queue != nil {
+		if m := mustOpen(t, cfg); !errors.Is(setShaping(t, m, auto), core.ErrUnsupported) || m.Status().Self.Queue != nil {
 			t.Errorf("device %q, data path %q: shaping is accepted, or the status has a queue", cfg.Device, cfg.Datapath)
 		}
 	}

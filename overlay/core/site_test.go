@@ -75,7 +75,7 @@ func TestKnownPrefixesIncludeASiteThatHasNotAnsweredSinceTheStart(t *testing.T) 
 		}
 		a = p.open(0, store)
 		testwait.Within(t, time.Second, "all prefixes are known", func() bool { return slices.Equal(a.KnownPrefixes(), want) })
-		if err := a.SetAccept(want[1:2]); err != nil {
+		if err := setAccept(t, a, want[1:2]); err != nil {
 			t.Fatal(err)
 		}
 		testwait.Within(t, 5*time.Second, "a refused prefix is left out", func() bool { return slices.Equal(a.KnownPrefixes(), want[:2]) })

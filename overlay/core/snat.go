@@ -1,30 +1,10 @@
 package core
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"net/netip"
-
-	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 )
-
-// SetSNAT replaces Config.SNAT, and waits until the host has been configured with all current settings. Established
-// connections keep their source address. It returns the errors of Config.Validate, and ErrClosed.
-//
-// Deprecated: Only meshd needs this method. It keeps working.
-func (m *Mesh) SetSNAT(prefixes []netip.Prefix) error {
-	if err := cmp.Or(loop.Closed(m.stopped), m.cfg.checkSNAT(prefixes)); err != nil {
-		return err
-	}
-	m.reconciler.SetSNAT(prefixes)
-	select {
-	case <-m.reconciler.NextPass():
-		return nil
-	case <-m.stopped:
-		return ErrClosed
-	}
-}
 
 func (c Config) checkSNAT(prefixes []netip.Prefix) error {
 	if len(prefixes) > 0 && (c.Device != DeviceTUN || c.KeepHost) {

@@ -70,9 +70,6 @@ type ImpairmentStatus struct {
 	Overflow uint64        `json:"overflow"` // of Packets, dropped because the queue was full
 }
 
-// SetAllow replaces Config.ImpairAllow. The impairments of an organisation that is no longer listed end.
-func (t *TestBed) SetAllow(organisations []string) { t.m.wanemu.SetAllow(organisations) }
-
 // Impair sends a request to the gateways that it concerns, and returns the impairments that each gateway has afterwards.
 // Each gateway applies all of its part or nothing, independently of the others: see Impaired.Error.
 // The error wraps ErrImpairment and means that no request was sent.

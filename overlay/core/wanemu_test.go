@@ -58,7 +58,9 @@ func TestGatewayIsImpairedOnlyByWhomItAllowsAndNotForEver(t *testing.T) {
 		if n := w.Gateway(0).Mesh().Status().Counters["impair.refused"]; n != 1 {
 			t.Errorf("%d refusals are counted", n)
 		}
-		w.Gateway(1).Mesh().TestBed().SetAllow(nil)
+		if err := w.Gateway(1).Mesh().Reconfigure(t.Context(), core.Settings{}, core.Tunnels{}); err != nil {
+			t.Fatal(err)
+		}
 		impaired(1, 0, 0)
 		time.Sleep(req.For) // virtual
 		impaired(0, 0, 0)

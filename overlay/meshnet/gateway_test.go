@@ -106,9 +106,13 @@ func TestWhoIsNamesOnlyTheOwnerOfTheRoute(t *testing.T) {
 		}
 
 		// Announced but not accepted here.
-		check(kyoto.Mesh().SetAccept([]netip.Prefix{netip.MustParsePrefix("192.168.0.0/16")}))
+		cfg := mesh.host()
+		cfg.Store = new(overlay.MemStore)
+		cfg.Accept = []netip.Prefix{netip.MustParsePrefix("10.20.0.0/16")}
+		lima := mesh.start(meshnet.Config{Ticket: mesh.ticket("lima"), Overlay: cfg})
 		time.Sleep(settle)
-		wantCaller(t, kyoto, "10.1.2.3", none)
+		wantCaller(t, lima, overlayAddr, gateway)
+		wantCaller(t, lima, "10.1.2.3", none)
 
 		// Revoked: at once, before the route is removed.
 		must(must(zurich.Mesh().Issuer()).Remove("gw-lagos"))

@@ -46,15 +46,14 @@ type Config struct {
 	// and the key accept sets Imports.
 	core.Config
 
-	File         string      // where it was read from; empty means that there was no file
-	State        string      // state directory, absolute
-	OpenVPN      []OpenVPN   // routers attached to this gateway
-	WireGuard    []WireGuard // plain WireGuard peers
-	Proxies      Proxies     // for device netstack
-	Metrics      Metrics     // listener for Prometheus and the status page
-	DNS          DNS         // names and the DNS server
-	Acknowledged []string    // findings that count as notes
-	Log          Log
+	File      string      // where it was read from; empty means that there was no file
+	State     string      // state directory, absolute
+	OpenVPN   []OpenVPN   // routers attached to this gateway
+	WireGuard []WireGuard // plain WireGuard peers
+	Proxies   Proxies     // for device netstack
+	Metrics   Metrics     // listener for Prometheus and the status page
+	DNS       DNS         // names and the DNS server
+	Log       Log
 
 	// Tolerated has the errors that do not keep a gateway from starting or reloading.
 	Tolerated Faults

@@ -31,13 +31,13 @@ func TestEverySettingIsRead(t *testing.T) {
 		t.Fatal(err)
 	}
 	want := &Config{
-		File:         filepath.Join("testdata", "full.yaml"),
-		State:        "/srv/meshd",
-		Log:          Log{Level: slog.LevelDebug, Format: LogJSON},
-		Metrics:      Metrics{Port: 9946},
-		Acknowledged: []string{"single-issuer", "foreign-firewall ip filter FORWARD"},
+		File:    filepath.Join("testdata", "full.yaml"),
+		State:   "/srv/meshd",
+		Log:     Log{Level: slog.LevelDebug, Format: LogJSON},
+		Metrics: Metrics{Port: 9946},
 	}
 	want.Config = core.Config{
+		Acknowledged:  []string{"single-issuer", "foreign-firewall ip filter FORWARD"},
 		Device:        core.DeviceNetstack,
 		Interface:     "mesh-0.1",
 		Port:          51820,

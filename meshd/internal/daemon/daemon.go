@@ -122,7 +122,6 @@ func (d *Daemon) runGateway(ctx context.Context, c *conf.Config, reload <-chan o
 		}
 		return c, err
 	}
-	g.mesh.SetAcknowledged(c.Acknowledged)
 	s := g.mesh.Status()
 	d.log.Info("gateway started", "gateway", s.Self.Gateway, "site", s.Self.Site, "mesh", s.Mesh.Name, "port", s.Self.Port)
 

@@ -6,9 +6,7 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
-	"net/netip"
 	"reflect"
-	"slices"
 	"strings"
 	"time"
 
@@ -93,19 +91,19 @@ func (g *gateway) reconfigure(ctx context.Context, loaded *conf.Config) error {
 	old := g.current.Load()
 	c, _ := old.conf.Reload(loaded) // loadAndApply reports the keys that need a restart
 	next := g.plan(c, old.sets, "")
-	if err := cmp.Or(next.addsUngranted(old), next.breaks(old), g.checkKeysRetired(old.conf, c), g.mesh.CheckShaping(c.Shaping)); err != nil {
+	if err := cmp.Or(next.addsUngranted(old), next.breaks(old), g.checkKeysRetired(old.conf, c)); err != nil {
 		return err
 	}
 	want := next.desired()
 	want.BestEffort = false // the operator is there to correct the new entry
-	if err := g.changeAccess(ctx, old, c, want); err != nil {
+	tunnels := core.Tunnels{
+		Apply:   func() error { return g.set.Attachments(ctx, want) },
+		Changed: !sameSources(old.conf, c),
+	}
+	if err := g.set.Mesh(ctx, c.Settings(), tunnels); err != nil {
 		return err
 	}
 	// From here on, no step can refuse the reload.
-	g.set.ImpairAllow(c.ImpairAllow)
-	_ = g.set.Shaping(c.Shaping) // CheckShaping has accepted the value
-	g.set.Acknowledged(c.Acknowledged)
-	_ = g.set.SNAT(c.SNAT) // also waits until the host has the settings above; fails only if the mesh is closed
 	g.set.DNS(c.DNS)
 	g.current.Store(next)
 	_ = g.syncKeys(c) // the status warns of the error; a removed peer has lost its access all the same
@@ -115,85 +113,19 @@ func (g *gateway) reconfigure(ctx context.Context, loaded *conf.Config) error {
 	return nil
 }
 
-// changeAccess changes the attached peers, the imports, the paths and the local ACL rules, or none of them.
-//
-// The ACL cannot change at the same moment as the sources of packets, which are the attachments and the imported and
-// announced prefixes. In between, the old rules could let a new source pass, or the new rules an old source.
-// So if both change, changeAccess takes three steps, and no packet passes that both configurations deny:
-//
-//  1. It installs interim rules: the deny rules of both configurations.
-//  2. It changes the sources.
-//  3. It installs the new rules, or the old rules if step 2 has failed.
-func (g *gateway) changeAccess(ctx context.Context, old *plan, c *conf.Config, attached attach.Desired) error {
-	// SetSNAT waits until the host has all current settings, so a call with the unchanged value only waits.
-	// It fails only if the mesh is closed.
-	waitForHost := func() { _ = g.set.SNAT(old.conf.SNAT) }
-	setACL := func(rules []string) { _ = g.set.ACL(rules) } // package conf has checked the rules
-
-	sameSources := reflect.DeepEqual(old.conf.Imports, c.Imports) && reflect.DeepEqual(old.conf.OpenVPN, c.OpenVPN) &&
-		reflect.DeepEqual(old.conf.WireGuard, c.WireGuard) && reflect.DeepEqual(old.conf.Routes, c.Routes)
-	needsInterimRules := !sameSources && !slices.Equal(old.conf.ACL, c.ACL)
-	if needsInterimRules {
-		setACL(denyRules(slices.Concat(old.conf.ACL, c.ACL)))
-		waitForHost()
-	}
-	err := g.changeSources(ctx, old, c, attached)
-	if needsInterimRules {
-		waitForHost()
-	}
-	switch {
-	case err == nil:
-		setACL(c.ACL)
-	case needsInterimRules:
-		setACL(old.conf.ACL)
-	}
-	return err
+// sameSources reports whether two configurations have the same attached peers and announced routes.
+func sameSources(a, b *conf.Config) bool {
+	sameAttachments := reflect.DeepEqual(a.OpenVPN, b.OpenVPN) && reflect.DeepEqual(a.WireGuard, b.WireGuard)
+	return sameAttachments && reflect.DeepEqual(a.Routes, b.Routes)
 }
 
-// changeSources applies the attachments, the imports and the paths. If the imports or the paths fail, it restores the
-// attachments of old.
-func (g *gateway) changeSources(ctx context.Context, old *plan, c *conf.Config, attached attach.Desired) error {
-	if err := g.set.Attachments(ctx, attached); err != nil {
-		return err
-	}
-	if err := errors.Join(g.set.Imports(c.Imports), g.set.Paths(c.Paths)); err != nil {
-		return errors.Join(err, g.set.Attachments(ctx, old.desired()))
-	}
-	return nil
-}
-
-// denyRules returns the local rules without those that allow.
-func denyRules(rules []string) []string {
-	return slices.DeleteFunc(slices.Clone(rules), func(rule string) bool {
-		words := strings.Fields(strings.ToLower(rule))
-		return slices.Contains(words[:min(len(words), 2)], "allow") // the verdict is the first or the second word
-	})
-}
-
-// setters are the calls through which a reload changes the running gateway. The fields are exported so that
-// TestReloadForgetsNoKey can observe every call.
+// setters are the calls through which a reload changes the running gateway. Tests replace them, because some need root.
 type setters struct {
-	Attachments  func(context.Context, attach.Desired) error
-	Imports      func([]core.Import) error
-	Paths        func([]core.PathRule) error
-	ACL          func([]string) error
-	ImpairAllow  func([]string)
-	Shaping      func(core.Shaping) error
-	Acknowledged func([]string)
-	SNAT         func([]netip.Prefix) error
-	DNS          func(conf.DNS)
+	Mesh        func(context.Context, core.Settings, core.Tunnels) error
+	Attachments func(context.Context, attach.Desired) error
+	DNS         func(conf.DNS)
 }
 
 func newSetters(g *gateway) setters {
-	return setters{
-		Attachments:  g.attachments.Apply,
-		Imports:      g.mesh.SetImports,
-		Paths:        g.mesh.SetPaths,
-		ACL:          g.mesh.SetACL,
-		ImpairAllow:  g.mesh.TestBed().SetAllow,
-		Shaping:      g.mesh.SetShaping,
-		Acknowledged: g.mesh.SetAcknowledged,
-		SNAT:         g.mesh.SetSNAT,
-		DNS:          g.dns.Set,
-	}
+	return setters{Mesh: g.mesh.Reconfigure, Attachments: g.attachments.Apply, DNS: g.dns.Set}
 }

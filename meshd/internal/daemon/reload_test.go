@@ -1,12 +1,14 @@
 package daemon
 
 import (
-	"fmt"
+	"context"
 	"io"
+	"log/slog"
 	"reflect"
 	"slices"
 	"testing"
 
+	"github.com/planetmesh/planetmesh/meshd/internal/attach"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 	"github.com/planetmesh/planetmesh/overlay/core"
 )
@@ -103,56 +105,50 @@ func TestSNATNeedsARestartOnAGatewayWithoutATable(t *testing.T) {
 	}
 }
 
-// The old file has no import, and the new file denies the import. In between, the gateway must not have the import
-// together with the old rules.
-func TestReloadDeniesBeforeItImports(t *testing.T) {
+// Reconfigure needs to know of new sources, so that no packet of theirs passes the old rules.
+func TestReloadReportsChangedSources(t *testing.T) {
 	g, _ := newGateway(t)
-	const allow, deny = "allow from 10.9.0.0/16 to any", "deny from 10.9.0.0/16 to any"
-	before := withTUN + "acl: [" + allow + "]\n"
-	after := withTUN + "acl: [" + deny + "]\n" + keyChanges["accept"].line
-	file := before
-	load := func() (*conf.Config, error) { return conf.Parse("meshd.yaml", []byte(file)) }
-	observeReload(t, g, before, before) // replaces the setters that need root
-	var calls []string
-	g.set.ACL = func(rules []string) error {
-		calls = append(calls, fmt.Sprint("acl ", rules))
-		return nil
-	}
-	g.set.Imports = func([]core.Import) error {
-		calls = append(calls, "imports")
-		return nil
-	}
-	d := New(Config{Initial: g.current.Load().conf, Load: load, Hint: func(error) string { return "" }, Log: io.Discard})
-	for _, step := range []struct {
-		file string
-		want []string
-	}{
-		{after, []string{"acl [" + deny + "]", "imports", "acl [" + deny + "]"}},
-		{before, []string{"acl [" + deny + "]", "imports", "acl [" + allow + "]"}},
-	} {
-		file, calls = step.file, nil
-		if _, err := d.reload(t.Context(), g); err != nil || !slices.Equal(calls, step.want) {
-			t.Errorf("reload of %q: calls %q, %v, want %q", file, calls, err, step.want)
+	for key, want := range map[string]bool{"openvpn": true, "wireguard": true, "announce": true, "acl": false, "dns": false} {
+		change := keyChanges[key]
+		observeReload(t, g, change.file, change.file)
+		var changed bool
+		g.set.Mesh = func(_ context.Context, _ core.Settings, tunnels core.Tunnels) error {
+			changed = tunnels.Changed
+			return nil
+		}
+		next, err := conf.Parse("meshd.yaml", []byte(change.file+change.line))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := g.reconfigure(t.Context(), next); err != nil || changed != want {
+			t.Errorf("reload with the key %s: Changed is %t, %v, want %t", key, changed, err, want)
 		}
 	}
+}
+
+// reloaded is what a reload has passed on.
+type reloaded struct {
+	settings    core.Settings
+	attachments attach.Desired
+	dns         conf.DNS
+	level       slog.Level
 }
 
 // observeReload reloads the file after on a gateway that has the file before. applied says whether the log level or the
 // arguments of a setter have changed. The setters only record their arguments, because some of them need root.
 func observeReload(t *testing.T, g *gateway, before, after string) (applied bool, restart []string) {
 	t.Helper()
-	var arguments []any
-	for _, setter := range reflect.ValueOf(&g.set).Elem().Fields() {
-		if setter.IsNil() {
-			t.Fatalf("newSetters leaves a %v nil", setter.Type())
-		}
-		setter.Set(reflect.MakeFunc(setter.Type(), func(in []reflect.Value) (out []reflect.Value) {
-			arguments = append(arguments, in[len(in)-1].Interface())
-			for result := range setter.Type().Outs() {
-				out = append(out, reflect.Zero(result))
-			}
-			return out
-		}))
+	var got reloaded
+	g.set = setters{
+		Mesh: func(_ context.Context, s core.Settings, tunnels core.Tunnels) error {
+			got.settings = s
+			return tunnels.Apply()
+		},
+		Attachments: func(_ context.Context, d attach.Desired) error {
+			got.attachments = d
+			return nil
+		},
+		DNS: func(d conf.DNS) { got.dns = d },
 	}
 	file := before
 	load := func() (*conf.Config, error) { return conf.Parse("meshd.yaml", []byte(file)) }
@@ -162,14 +158,14 @@ func observeReload(t *testing.T, g *gateway, before, after string) (applied bool
 	}
 	g.current.Store(g.plan(initial, nil, ""))
 	d := New(Config{Initial: initial, Load: load, Hint: func(error) string { return "" }, Log: io.Discard})
-	reload := func() []any {
-		arguments = nil
+	reload := func() reloaded {
 		result, err := d.reload(t.Context(), g)
 		if err != nil {
 			t.Fatal(err)
 		}
 		restart = result.Restart
-		return append(arguments, d.level.Level())
+		got.level = d.level.Level()
+		return got
 	}
 	unchanged := reload()
 	file = after
