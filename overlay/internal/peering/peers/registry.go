@@ -3,26 +3,10 @@
 //
 // # Terms
 //
-//	record            a member's signed announcement of its certificate, keys, endpoints and routes, and of its ACL's stamp
 //	book              a record.Book, which keeps the newest valid record of each member
-//	grant             a prefix or domain that a certificate gives to a gateway
-//	issuer            a gateway that issues the certificates of an organisation, and can sign the organisation's ACL
-//	delegation        the intermediate CA certificate of an issuer's issuing key; it names the organisation
-//	founder           the gateway that created the mesh; its organisation has no name in certificates
-//	recovery, epoch   a recovery replaces the root CA key, and so begins a new epoch
-//	policy            the ACL of an organisation
 //	stamp             the epoch, time and hash of an ACL, which identify and order its versions
-//	document          the form of the ACL that meshd apply signs; it adds a boundary
-//	boundary          the default verdict for other organisations, and the imports: the routes and domains accepted from them
-//	signer list       the replicated list of the issuing keys that may sign a document, or are revoked (signerlists.go)
 //	pins              the further limits that the configuration of a gateway puts on the signers (pins.go)
-//	strict            a setting that pins the signers, and denies other organisations what no rule allows
-//	ephemeral member  a gateway that is a member only while it runs, such as a CI job
-//	leaf              an ephemeral member that connects on demand, with the help of its home gateways (package leaves)
-//	standalone        not connected to the networks of its site
-//	attached peer     a router or phone that connects to a gateway by OpenVPN or plain WireGuard
 //	peer keys         the revocations and readmissions of the keys of a gateway's attached peers
-//	introduction      the exchange in which a gateway presents its own record to a gateway that may not know it
 //
 // # Stored state
 //
