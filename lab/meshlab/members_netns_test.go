@@ -48,7 +48,7 @@ func TestSingleMachinesReachEachOtherAndTheirPods(t *testing.T) {
 		t.Fatal(err)
 	}
 	for i, g := range gateways {
-		mustMeshd(t, lab, "a", "", "ticket", "--state", lab.StateDir("a"), "--gateway", "gw-"+g.Site, "--prefix", fmt.Sprintf("10.128.%d.0/24", i+1))
+		mustMeshd(t, lab, "a", "", "grants", "add", "--state", lab.StateDir("a"), "gw-"+g.Site, fmt.Sprintf("10.128.%d.0/24", i+1))
 	}
 	testwait.Until(t, func() error {
 		for i, g := range gateways {

@@ -54,7 +54,7 @@ func TestReleasedMeshIsUpgradedWithoutAStep(t *testing.T) {
 		says("gw-b", "status", "3 of 3")
 		says("gw-a", "issuer list", "gw-first")
 		says("gw-a", "grants", "10.0.3.0/24")
-		says("gw-first", "ticket --gateway gw-b --prefix 10.9.0.0/24", "has its certificate")
+		says("gw-first", "grants add gw-b 10.9.0.0/24", "has its certificate")
 		w.must(w.Shell(ctx, "gw-a", "echo deny from any to any tcp 23 >policy"))
 		// 0.1.0 has no ACLs, and the command must name the gateways that will not enforce this one.
 		before := os.Getenv("RELEASE") == "0.1.0"

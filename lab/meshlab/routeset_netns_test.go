@@ -178,7 +178,7 @@ func TestPodsBehindHostsOfALANAreReachedFromEverySite(t *testing.T) {
 		t.Fatal(err)
 	}
 	for gateway, block := range map[string]string{"gw-10": podBlock, "gw-20": "10.128.64.0/18"} {
-		out := mustMeshd(t, lab, "gw10", "", "ticket", "--state", lab.StateDir("gw10"), "--gateway", gateway, "--prefix", block)
+		out := mustMeshd(t, lab, "gw10", "", "grants", "add", "--state", lab.StateDir("gw10"), gateway, block)
 		if !strings.Contains(out, "granted "+block+" to gateway "+gateway) || !strings.Contains(out, "has its certificate") {
 			t.Errorf("widen %s: %s", gateway, out)
 		}
@@ -297,7 +297,7 @@ func TestTwoGatewaysOfASiteHoldTheSameSet(t *testing.T) {
 	lab := newPods(t)
 	addSecond(t, lab)
 	for i, host := range []string{"gw10", "gw10b"} {
-		mustMeshd(t, lab, "gw10", "", "ticket", "--state", lab.StateDir("gw10"), "--gateway", []string{"gw-10", "gw-10-2"}[i], "--prefix", podBlock)
+		mustMeshd(t, lab, "gw10", "", "grants", "add", "--state", lab.StateDir("gw10"), []string{"gw-10", "gw-10-2"}[i], podBlock)
 		mustMeshd(t, lab, host, podSet, "routeset", "put", "pods")
 		mustHaveLANRoutes(t, lab, host, podRoutes)
 	}

@@ -51,7 +51,7 @@ func TestDrillAfterTheTheftOfTheFounder(t *testing.T) {
 		says("gw-a", "", "remove gw-old --stolen --yes", "meshd recover --stolen --without gw-old")
 		says("gw-a", "\ufeffOur secret:"+strings.ReplaceAll(secret, "\n", " \r\n"), "recover --stolen --without gw-old --yes", "2 of 2 members have switched to it")
 		says("gw-a", "", "issuer add gw-b --yes", "issuers: gw-a, gw-b")
-		says("gw-a", "", "ticket --gateway gw-b --prefix 10.0.1.0/24", "has its certificate")
+		says("gw-a", "", "grants add gw-b 10.0.1.0/24", "has its certificate")
 		says("gw-b", "", "grants release gw-b 10.0.1.0/24 --yes", "now has 10.0.3.0/24")
 	})
 	says("gw-b", "", "replace gw-a", "is up now")

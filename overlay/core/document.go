@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"net/netip"
-	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/admission/acl"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
@@ -18,8 +17,7 @@ var ErrNotSigner = trust.ErrNotSigner
 // Document is the access policy that an organisation signs, and that all its members obey: the ACL, the default for other
 // organisations, the import filter, and the list of signers (docs/reference/organisation-file.md). JSON-stable.
 //
-// To change it, read it with Trust.Document, edit it, review the result of Trust.PlanDocument, and call Trust.ApplyDocument.
-// A signer that the new version leaves out loses its issuing key, which needs consent in DocumentOptions.Revoke.
+// Trust.ApplyFile changes it. A signer that the new version leaves out loses its issuing key.
 type Document struct {
 	Organisation string `json:"organisation"`
 	// Issuers may sign the next version.
@@ -39,13 +37,8 @@ type Signer struct {
 	Key string `json:"key,omitempty"`
 }
 
-// DocumentOptions say how a Document is applied. JSON-stable.
+// DocumentOptions say how a Document is planned. JSON-stable.
 type DocumentOptions struct {
-	// Revoke lists the Key of each signer in DocumentPlan.Revoked. The operator thereby consents to these revocations.
-	Revoke []string `json:"revoke,omitempty"`
-	// ConfirmWithin, unless it is zero, protects against a lockout as SetPolicyUnconfirmed does: the issuer rolls the
-	// Document back unless ConfirmPolicy is called within this time. The rollback restores everything but Issuers.
-	ConfirmWithin time.Duration `json:"confirmWithinNanos,omitempty"`
 	// TakeOver lets an issuer sign although it is not a signer. Only the members that list this issuer in
 	// Config.PolicySigners accept the result.
 	TakeOver bool `json:"takeOver,omitempty"`
@@ -66,7 +59,7 @@ type DeclaredMember struct {
 
 // internal validates the prefixes of the members, and converts o to its internal form.
 func (o DocumentOptions) internal() (acl.Options, error) {
-	out := acl.Options{Revoke: o.Revoke, ConfirmWithin: o.ConfirmWithin, TakeOver: o.TakeOver}
+	out := acl.Options{TakeOver: o.TakeOver}
 	for _, m := range o.Members {
 		for _, p := range m.Prefixes {
 			if !p.IsValid() || p != p.Masked() {
@@ -78,7 +71,7 @@ func (o DocumentOptions) internal() (acl.Options, error) {
 	return out, nil
 }
 
-// DocumentPlan is what ApplyDocument would do. JSON-stable.
+// DocumentPlan is what signing a Document would do. JSON-stable.
 type DocumentPlan struct {
 	First       bool               `json:"first,omitempty"`    // the organisation has no Document yet
 	Signs       bool               `json:"signs,omitempty"`    // a new version of the ACL, the default and the imports is signed
@@ -148,23 +141,8 @@ func publicConnections(changes []policy.Change) []ConnectionChange {
 	return convert(changes, func(c policy.Change) ConnectionChange { return ConnectionChange(c) })
 }
 
-// ApplyDocument signs a Document. Unlike ApplyFile, it changes no membership. Policy shows which members lack the Document.
-//
-// The errors are those of PlanDocument and of the store. After an error of the store, another call completes the change.
-func (t *Trust) ApplyDocument(ctx context.Context, d Document, opts DocumentOptions) error {
-	if opts.ConfirmWithin < 0 {
-		return fmt.Errorf("time to confirm the document %v: want zero or more", opts.ConfirmWithin)
-	}
-	options, err := opts.internal()
-	if err := cmp.Or(err, checkImports(d.Imports)); err != nil {
-		return err
-	}
-	return t.m.acl.ApplyDocument(ctx, d.internal(), options)
-}
-
 // RevokeIssuer revokes the issuing keys of another gateway of this organisation, and with them that gateway. The members
 // that this gateway knows keep their certificates. Call Issuer.Remove afterwards, which frees the name and the prefixes.
-// Gateways of 0.4.0 and older still accept the keys.
 //
 // Errors: ErrNotIssuer, ErrNotSigner, ErrRemovesItself, ErrUnknownGateway, ErrClosed, or that of the store.
 func (t *Trust) RevokeIssuer(ctx context.Context, gateway string) error {

@@ -12,19 +12,12 @@ import (
 )
 
 // apply edits and applies the document of an issuer, with consent to its revocations.
-func (w *world) apply(at int, opts core.DocumentOptions, edit func(*core.Document)) error {
-	trust := w.meshes[at].Trust()
-	d, err := trust.Document(w.t.Context())
+func (w *world) apply(at int, opts core.FileOptions, edit func(*core.Document)) error {
+	d, err := w.meshes[at].Trust().Document(w.t.Context())
 	w.must(err)
 	edit(&d)
-	plan, err := trust.PlanDocument(w.t.Context(), d, opts)
-	if err != nil {
-		return err
-	}
-	for _, s := range plan.Revoked {
-		opts.Revoke = append(opts.Revoke, s.Key)
-	}
-	return trust.ApplyDocument(w.t.Context(), d, opts)
+	_, err = w.applyFile(at, core.OrganisationFile{Document: d}, opts)
+	return err
 }
 
 func denyByDefault(d *core.Document) { d.DefaultDeny = true }
@@ -52,7 +45,7 @@ func withDocument(t *testing.T, test func(w *world, secret core.Secret, first, s
 		second := w.letIn(first, "kyoto-second", "", "10.20.2.0/24")
 		member := w.letIn(first, "kyoto-member", "", "10.20.3.0/24")
 		w.reopen(member, strict)
-		w.must(w.apply(first, core.DocumentOptions{}, denyByDefault))
+		w.must(w.apply(first, core.FileOptions{}, denyByDefault))
 		w.follow("", second, member)
 		w.routesTo("10.20.2.0/24", "gw-kyoto-second", 0)
 		w.must(w.meshes[0].Trust().AddIssuer(t.Context(), "gw-kyoto-second"))
@@ -76,8 +69,11 @@ func TestOrganisationRevokesItsFirstIssuer(t *testing.T) {
 		const ours = "allow from any to any tcp 22"
 		w.must(w.meshes[second].Trust().SetPolicy(ours))
 		w.follow(ours, first, member)
-		w.refuses(w.meshes[second].Trust().ApplyDocument(ctx,
-			core.Document{Organisation: "kyoto-u", Issuers: []core.Signer{{Gateway: "gw-kyoto-second"}}}, core.DocumentOptions{}), "without consent")
+		alone := core.Document{Organisation: "kyoto-u", Issuers: []core.Signer{{Gateway: "gw-kyoto-second"}}}
+		_, err = w.meshes[second].Trust().ApplyFile(ctx, core.OrganisationFile{Document: alone}, core.FileOptions{})
+		if !errors.Is(err, core.ErrNotReviewed) {
+			w.t.Errorf("a revocation without consent: %v", err)
+		}
 
 		// Behind a partition, the revoked key signs a later policy and a further gateway.
 		w.network.Partition([]netip.Addr{underlay(0), underlay(1), underlay(second)}, []netip.Addr{underlay(first), underlay(member), underlay(len(w.meshes))})
@@ -143,7 +139,7 @@ func TestEntryWithoutAKeyRevokesTheKeyOfAReplacedMachine(t *testing.T) {
 		time.Sleep(time.Minute) // virtual
 		w.must(w.meshes[0].Trust().AddIssuer(ctx, "gw-kyoto-second"))
 		w.warns(first, "does not list an issuer", "gw-kyoto-second")
-		w.must(w.apply(first, core.DocumentOptions{}, func(d *core.Document) {
+		w.must(w.apply(first, core.FileOptions{}, func(d *core.Document) {
 			d.Issuers = []core.Signer{{Gateway: "gw-kyoto-main"}, {Gateway: "gw-kyoto-second"}}
 		}))
 		after, err := trust.Document(ctx)
@@ -158,23 +154,23 @@ func TestEntryWithoutAKeyRevokesTheOldKeyBeforeTheNewMachineIsAnIssuer(t *testin
 	withDocument(t, func(w *world, _ core.Secret, first, second, _ int) {
 		ctx := w.t.Context()
 		trust := w.meshes[first].Trust()
-		signersAfterApply := func() []core.Signer {
+		revokedByPlan := func() []core.Signer {
 			time.Sleep(time.Minute) // virtual
-			w.must(w.apply(first, core.DocumentOptions{}, func(d *core.Document) {
-				d.Issuers = []core.Signer{{Gateway: "gw-kyoto-main"}, {Gateway: "gw-kyoto-second"}}
-			}))
 			d, err := trust.Document(ctx)
 			w.must(err)
-			return d.Issuers
+			d.Issuers = []core.Signer{{Gateway: "gw-kyoto-main"}, {Gateway: "gw-kyoto-second"}}
+			plan, err := trust.PlanDocument(ctx, d, core.DocumentOptions{})
+			w.must(err)
+			return plan.Revoked
 		}
 		w.must(trust.AddIssuer(ctx, "gw-kyoto-second"))
 		w.lose(second)
-		if signers := signersAfterApply(); len(signers) != 2 {
-			w.t.Errorf("signers %v, want also the signer that is only down", signers)
+		if revoked := revokedByPlan(); len(revoked) != 0 {
+			w.t.Errorf("revoked %v, although the signer is only down", revoked)
 		}
 		w.letIn(first, "kyoto-second", "gw-kyoto-second", "10.20.2.0/24")
-		if signers := signersAfterApply(); len(signers) != 1 || signers[0].Gateway != "gw-kyoto-main" {
-			w.t.Errorf("signers %v, want only gw-kyoto-main after the replacement", signers)
+		if revoked := revokedByPlan(); len(revoked) != 1 || revoked[0].Gateway != "gw-kyoto-second" {
+			w.t.Errorf("revoked %v, want the key of the replaced machine", revoked)
 		}
 	})
 }
@@ -188,10 +184,10 @@ func TestTakeOverNeedsTheConsentOfEachMember(t *testing.T) {
 			d.Issuers = []core.Signer{{Gateway: "gw-kyoto-second"}}
 			d.ACL = open
 		}
-		if err := w.apply(second, core.DocumentOptions{}, takeOver); !errors.Is(err, core.ErrNotSigner) {
+		if err := w.apply(second, core.FileOptions{}, takeOver); !errors.Is(err, core.ErrNotSigner) {
 			w.t.Errorf("without TakeOver: %v", err)
 		}
-		w.must(w.apply(second, core.DocumentOptions{TakeOver: true}, takeOver))
+		w.must(w.apply(second, core.FileOptions{TakeOver: true}, takeOver))
 		w.warns(member, "not a signer")
 		w.follow("", member)
 		w.reopen(member, func(c *core.Config) { c.PolicySigners = []core.GatewayID{mustID(w.t, w.meshes[second])} })
@@ -204,7 +200,7 @@ func TestTakeOverNeedsTheConsentOfEachMember(t *testing.T) {
 
 func TestSignersOutlastANewRootCA(t *testing.T) {
 	withDocument(t, func(w *world, secret core.Secret, first, second, member int) {
-		w.must(w.apply(0, core.DocumentOptions{}, denyByDefault))
+		w.must(w.apply(0, core.FileOptions{}, denyByDefault))
 		w.follow("", 1)
 		w.mustRecover(1, core.RecoverRequest{Secret: secret, Stolen: true})
 		const next = "allow from any to any icmp"
@@ -230,13 +226,13 @@ func TestDocumentBindsNewMembersAndLocalRules(t *testing.T) {
 				d.ACL = "test allow from org:test to site:kyoto-member"
 			},
 		} {
-			w.refuses(w.apply(first, core.DocumentOptions{}, edit), want)
+			w.refuses(w.apply(first, core.FileOptions{}, edit), want)
 		}
 		_, err := w.meshes[0].WidenGrant(w.t.Context(), core.WidenRequest{Gateway: "gw-site1", Roles: core.Roles{Domains: []string{"org"}}})
 		w.must(err)
 		w.until(time.Minute, "the domain is audited", func() bool { return w.audited(first, core.EventPrefix, "domain org") })
 		imported := w.meshes[first].DNS().GrantedDomains()
-		w.must(w.apply(first, core.DocumentOptions{}, func(d *core.Document) {
+		w.must(w.apply(first, core.FileOptions{}, func(d *core.Document) {
 			d.Imports = []core.Import{{Prefix: netip.MustParsePrefix("10.0.0.0/16"), From: "test"}}
 		}))
 		if now := w.meshes[first].DNS().GrantedDomains(); !slices.Contains(imported, "org") || slices.Contains(now, "org") {
@@ -255,13 +251,13 @@ func TestDocumentBindsNewMembersAndLocalRules(t *testing.T) {
 		}
 
 		const confirmed = "allow from any to any tcp 443"
-		w.must(w.apply(first, core.DocumentOptions{ConfirmWithin: time.Minute}, func(d *core.Document) { d.ACL = confirmed }))
+		w.must(w.apply(first, core.FileOptions{ConfirmWithin: time.Minute}, func(d *core.Document) { d.ACL = confirmed }))
 		backup := w.stores[first].Clone()
 		w.must(w.meshes[first].Trust().ConfirmPolicy())
 		w.follow(confirmed, member)
 		w.restoreFrom(first, backup)
 		w.follow(confirmed, first, member)
-		w.must(w.apply(first, core.DocumentOptions{ConfirmWithin: 10 * time.Second}, func(d *core.Document) { d.DefaultDeny = false }))
+		w.must(w.apply(first, core.FileOptions{ConfirmWithin: 10 * time.Second}, func(d *core.Document) { d.DefaultDeny = false }))
 		w.follow(confirmed, first, member)
 	})
 }
@@ -278,7 +274,7 @@ func TestDocumentKeepsBindingsAndSeesOtherIssuers(t *testing.T) {
 		}
 		const rule = "allow from 10.0.0.0/16 to any\n"
 		w.must(trust.SetPolicy("bind 10.0.0.0/16 to earlier\n" + rule))
-		w.must(w.apply(first, core.DocumentOptions{}, func(d *core.Document) { d.ACL = rule }))
+		w.must(w.apply(first, core.FileOptions{}, func(d *core.Document) { d.ACL = rule }))
 		w.follow(rule, second, member)
 		if v, err := w.judge(first, "10.0.0.1", "10.20.3.1"); err != nil || v.Allow {
 			w.t.Errorf("the next holder of the prefix: %+v, %v", v, err)
@@ -288,8 +284,9 @@ func TestDocumentKeepsBindingsAndSeesOtherIssuers(t *testing.T) {
 		if p := plan(); p.Signs || !slices.Equal(p.Unlisted, []string{"gw-kyoto-second"}) || !w.audited(member, core.EventPolicy, p.Digest) {
 			w.t.Errorf("plan %+v", p)
 		}
-		if got := w.issuer(first).OtherTickets(); len(got) != 1 || got[0].Issuer != "gw-kyoto-second" {
-			w.t.Errorf("tickets of other issuers: %+v", got)
+		isNewSite := func(s core.DeclaredSite) bool { return s.Name == "kyoto-new" }
+		if f, err := trust.ExportFile(w.t.Context()); err != nil || !slices.ContainsFunc(f.Sites, isNewSite) {
+			w.t.Errorf("the export lacks the ticket of the other issuer: %+v, %v", f.Sites, err)
 		}
 	})
 }

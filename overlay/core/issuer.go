@@ -123,11 +123,6 @@ func publicTicketStatus(t ca.TicketStatus) TicketStatus { return TicketStatus(t)
 // the other issuers, by expiry.
 func (i *Issuer) Tickets() []TicketStatus { return convert(i.issuer.Tickets(), publicTicketStatus) }
 
-// OtherTickets returns the open single-use tickets of the other issuers, by expiry.
-func (i *Issuer) OtherTickets() []TicketStatus {
-	return convert(i.issuer.OtherTickets(), publicTicketStatus)
-}
-
 // Cancel invalidates a ticket, and frees the name and prefixes that the ticket reserved. id is the ticket's ID, or a
 // unique prefix of the ID. The members of an ephemeral ticket are revoked with the ticket; permanent members stay.
 //

@@ -52,7 +52,7 @@ func newSavedState(t *testing.T) savedState {
 	roles := core.Roles{Exit: true, Domains: []string{"corp.example"}}
 	_, err = founder.WidenGrant(t.Context(), core.WidenRequest{Gateway: "gw-site1", Roles: roles})
 	w.must(err)
-	w.must(w.apply(0, core.DocumentOptions{}, func(d *core.Document) {
+	w.must(w.apply(0, core.FileOptions{}, func(d *core.Document) {
 		d.DefaultDeny = true
 		d.ACL = "deny from any to any tcp 23\n"
 	}))

@@ -153,7 +153,7 @@ func (d *demo) lockOut(ctx context.Context) error {
 
 func (d *demo) passOn(ctx context.Context) error {
 	err := errors.Join(d.Shell(ctx, "gw-lima", "ip route add 10.0.3.0/24 dev lan0"), d.Shell(ctx, "lima", "ip address add 10.0.3.9/32 dev eth0"),
-		d.show(ctx, "gw-kyoto", "ticket --gateway gw-lima --prefix 10.0.3.0/24"))
+		d.show(ctx, "gw-kyoto", "grants add gw-lima 10.0.3.0/24"))
 	if err != nil {
 		return err
 	}

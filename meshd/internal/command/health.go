@@ -133,7 +133,7 @@ func health(s ctl.Status, prefixes []netip.Prefix) (string, error) {
 }
 
 // serversDown describes the OpenVPN servers that are down. A server that reads a server.conf fails the check. Any other
-// server is tolerated, because scripts and load balancers rely on the exit code that 0.5.0 gave for such a server.
+// server is tolerated, because scripts and load balancers rely on exit code 0 for such a server.
 func serversDown(s ctl.Status) (failing, tolerated []string) {
 	for _, a := range s.Attachments {
 		if a.Mode != attach.ModeServer || a.State != attach.StateDown {

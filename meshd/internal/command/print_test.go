@@ -294,7 +294,7 @@ func TestLossOfARelayNamesThePairsOfOtherGateways(t *testing.T) {
 }
 
 func TestPeerTableShowsOnlyOtherVersions(t *testing.T) {
-	for theirs, want := range map[string]bool{software(): false, "meshd 0.3.0": true} {
+	for theirs, want := range map[string]bool{software(): false, "meshd 0.6.0": true} {
 		var out strings.Builder
 		s := core.Status{Peers: []core.PeerStatus{{Gateway: "b", Software: theirs}}}
 		peerTable(ctl.Status{Status: s}, nil).print(&out, false)

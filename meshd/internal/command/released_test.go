@@ -23,7 +23,7 @@ func TestReleasedJSONFieldsStay(t *testing.T) {
 	)
 }
 
-// The file has the exit codes of meshd 0.2.0 in an empty directory, without a daemon.
+// The file has the exit codes of meshd in an empty directory, without a daemon.
 func TestReleasedExitCodesStay(t *testing.T) {
 	text, err := os.ReadFile("testdata/released-exit-codes.txt")
 	if err != nil {

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"net/netip"
 	"os"
@@ -19,11 +18,10 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
-// newTicket is meshd ticket. The flags select one of three jobs:
+// newTicket is meshd ticket. The flags select one of two jobs:
 //   - --site makes a ticket for a gateway, or with --uses for many gateways.
 //   - --org makes a ticket for the first gateway of a new organisation. That flag also fills req.Site, and req.SitePrefix
 //     marks the request.
-//   - --gateway without either flag makes no ticket, and extends the grant of an existing member.
 func newTicket() *cobra.Command {
 	var (
 		p                   paths
@@ -48,19 +46,23 @@ the addresses at which this gateway will be reachable: "endpoints" in the config
 --endpoint.
 
 With the name of an existing member, --site and --gateway give a ticket that replaces that member.
-Without --site, --gateway and --prefix do the same as meshd grants add, for one gateway; a site
-stands for its only gateway.
+To grant a member more prefixes, use meshd grants add.
 
 "meshd ticket list" and "meshd ticket cancel" are other spellings of the commands of meshd tickets.`,
 		Example: `  meshd ticket --site 20 --prefix 192.168.20.0/24 --ttl 2h
   meshd ticket --site ci --uses unlimited --ephemeral --pool 10.200.0.0/24 --ttl 90d
   meshd ticket --org kyoto-u --site-prefix kyoto- --prefix 10.20.0.0/16`,
 		Args: cobra.NoArgs,
-		PreRun: func(cmd *cobra.Command, _ []string) {
+		PreRunE: func(cmd *cobra.Command, _ []string) error {
+			if req.Gateway != "" && req.Site == "" {
+				return cli.Hint(cli.Usage(errors.New("--gateway needs --site")),
+					"add --site SITE for a ticket; to grant a member more prefixes: meshd grants add GATEWAY CIDR")
+			}
 			// Only pooled and ephemeral members can do without prefixes of their own.
 			if !req.Pool.IsValid() && !req.Ephemeral && !req.Leaf {
 				require(cmd, "prefix")
 			}
+			return nil
 		},
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			var err error
@@ -69,10 +71,6 @@ stands for its only gateway.
 			}
 			if cmd.Flags().Changed("org") && (req.Site == "" || req.SitePrefix == "") {
 				return cli.Usage(errors.New("--org and --site-prefix must not be empty"))
-			}
-			if req.Site == "" { // --gateway without --site or --org extends a grant, and makes no ticket
-				roles := core.Roles{Relay: req.Relay, Exit: req.Exit, Domains: req.Domains}
-				return extendGrant(cmd, &p, ctl.GrantRequest{Gateway: req.Gateway, Prefixes: req.Prefixes, Roles: roles})
 			}
 			if req.TTL <= 0 {
 				return cli.Usage(fmt.Errorf("--ttl %v: want a time to live above zero, such as 24h", req.TTL))
@@ -105,7 +103,7 @@ stands for its only gateway.
 	flags := cmd.Flags()
 	flags.StringVar(&req.Site, "site", "", "name of the new gateway's `SITE`")
 	flags.StringArrayVar(&prefixes, "prefix", nil, "`CIDR` of a LAN of that site; may be repeated")
-	flags.StringVar(&req.Gateway, "gateway", "", "`NAME` of the new gateway (default gw-SITE, gw-SITE-2, …), or of a member; with --uses, how the names begin")
+	flags.StringVar(&req.Gateway, "gateway", "", "`NAME` of the new gateway (default gw-SITE, gw-SITE-2, …), or of a member to replace; with --uses, how the names begin")
 	flags.DurationVar(&req.TTL, "ttl", core.DefaultTicketTTL, "how long gateways can join with the ticket, such as 2h or 90d")
 	flags.Var((*usesFlag)(&req.Uses), "uses", "let `N` gateways join in all, or \"unlimited\" (default 1)")
 	flags.BoolVar(&req.Ephemeral, "ephemeral", false, "make members that disappear when they stop")
@@ -121,7 +119,7 @@ stands for its only gateway.
 	p.addRun(cmd)
 	flags.StringVar(&req.Site, "org", "", "`NAME` of a new organisation, which gets the prefixes as its address range and its own issuer")
 	flags.StringVar(&req.SitePrefix, "site-prefix", "", sitePrefixHelp)
-	cmd.MarkFlagsOneRequired("site", "gateway", "org")
+	cmd.MarkFlagsOneRequired("site", "org")
 	cmd.MarkFlagsRequiredTogether("org", "site-prefix")
 	for _, other := range []string{"site", "gateway", "uses", "ephemeral", "pool", "leaf"} {
 		cmd.MarkFlagsMutuallyExclusive("org", other)
@@ -164,35 +162,6 @@ func makeTicket(ctx context.Context, p *paths, req ctl.TicketRequest, seeds []ne
 		return ctl.Ticket{}, fmt.Errorf("%s: %w", c.State, core.ErrNoState)
 	}
 	return offlineTicket(ctx, c, req, seeds)
-}
-
-// extendGrant is meshd ticket without --site. It adds prefixes to the grant of one member, and prints the result.
-func extendGrant(cmd *cobra.Command, p *paths, req ctl.GrantRequest) error {
-	if req.Roles.String() != "" {
-		return cli.Hint(cli.Usage(errors.New("--relay, --exit and --domain apply only to tickets, which need --site")), "to change a member: meshd grants add --help")
-	}
-	for _, name := range []string{"ttl", "if-missing", "for", "endpoint", "uses", "ephemeral", "pool", "leaf"} {
-		if cmd.Flags().Changed(name) {
-			return cli.Hint(cli.Usage(fmt.Errorf("--%s applies only to tickets, which need --site", name)), "meshd ticket --help")
-		}
-	}
-	names, err := membersNamed(cmd.Context(), p, req.Gateway)
-	if err != nil {
-		return explain(err, p)
-	}
-	if len(names) > 1 { // the output is one grant
-		return cli.Hint(fmt.Errorf("site %s has %d gateways", req.Gateway, len(names)),
-			"name one of them: "+abbreviate(names)+"; or extend all: meshd grants add "+req.Gateway+" CIDR")
-	}
-	req.Gateway = names[0]
-	g, err := makeGrant(cmd.Context(), p, req)
-	if errors.Is(err, core.ErrUnknownGateway) || isNotFound(err) {
-		return cli.Hint(err, "meshd status lists gateways; a ticket for a new one needs --site SITE")
-	}
-	if err != nil {
-		return explain(err, p)
-	}
-	return printResult(cmd, g, func(w io.Writer, g ctl.Grant, _ bool) { printGrant(w, g) })
 }
 
 // offlineTicket makes a ticket from the state directory. The new gateway will reach this issuer at seeds, or at the

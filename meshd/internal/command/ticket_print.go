@@ -38,10 +38,8 @@ func printTicket(cmd *cobra.Command, t ctl.Ticket) error {
 		next = "on each of them: meshd join -" + start
 	}
 	fmt.Fprintf(w, "ticket for %s with %s, good until %s, for %s\n", who, ticketGrant(t.Prefixes, t.Pooled), t.Expiry.Local().Format(cli.TimeLayout), uses)
-	if t.ID != "" { // a daemon of 0.2.0 sends none
-		run, _ := cmd.Flags().GetString("run") // every command that prints a ticket has the flag
-		fmt.Fprintf(w, "its ID is %.8s; to cancel it: meshd tickets cancel %.8s%s\n", t.ID, t.ID, runFlag(&paths{run: run}))
-	}
+	run, _ := cmd.Flags().GetString("run") // every command that prints a ticket has the flag
+	fmt.Fprintf(w, "its ID is %.8s; to cancel it: meshd tickets cancel %.8s%s\n", t.ID, t.ID, runFlag(&paths{run: run}))
 	if t.Leaf {
 		fmt.Fprintln(w, "its members are leaves: programs that embed the mesh, or meshd with \"device: netstack\"")
 	}

@@ -63,7 +63,7 @@ are revoked with it, and stop. At a terminal, the command asks for confirmation.
 	return withJSON(withConfirmation(&p, cancel))
 }
 
-// confirmCancel asks only at a terminal, because scripts for earlier releases do not pass --yes.
+// confirmCancel asks only at a terminal, so that scripts need no --yes.
 func confirmCancel(cmd *cobra.Command, id string) error {
 	if !cli.IsTerminal(cmd.InOrStdin()) {
 		return nil

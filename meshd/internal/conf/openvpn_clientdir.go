@@ -42,7 +42,7 @@ func ReadClientDir(path string) (ClientDir, error) {
 
 // clientDir reads the key server.imported.
 func (p *parser) clientDir(out *ClientDir) yamldoc.Read {
-	const want = `"dir:" and "digest:", as meshd 0.5.0 wrote them`
+	const want = `"dir:" and "digest:", as an import has written them`
 	return func(n *yaml.Node, field string) {
 		p.Mapping(n, field, want,
 			yamldoc.Required("dir", want, p.Path(&out.Path)),

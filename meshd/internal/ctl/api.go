@@ -66,7 +66,7 @@ type Status struct {
 	core.Status
 	Attachments []attach.Status   `json:"attachments,omitempty"` // in the order of the configuration
 	RouteSets   []routeset.Status `json:"routeSets,omitempty"`   // in the order of their names
-	RootCA      *core.RootCA      `json:"rootCA,omitempty"`      // missing before 0.3.0
+	RootCA      *core.RootCA      `json:"rootCA,omitempty"`
 
 	PeerFindings []core.GatewayFindings `json:"peerFindings,omitempty"` // only on request
 }
@@ -139,7 +139,7 @@ type Routes struct {
 	Routes    []core.RouteStatus    `json:"routes"` // ascending by prefix
 	Conflicts []core.ConflictStatus `json:"conflicts,omitempty"`
 	Refused   []core.RefusedStatus  `json:"refused,omitempty"`
-	Known     []netip.Prefix        `json:"known,omitempty"` // core.Mesh.KnownPrefixes; missing before 0.4.0
+	Known     []netip.Prefix        `json:"known,omitempty"` // core.Mesh.KnownPrefixes
 	Pools     []netip.Prefix        `json:"pools,omitempty"` // the prefixes of the members that connect only on demand
 
 	Unreachable []core.UnreachableStatus `json:"unreachable,omitempty"`

@@ -7,7 +7,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
-// NewDocument is the request of PlanDocument and ApplyDocument.
+// NewDocument is the request of PlanDocument.
 type NewDocument struct {
 	core.Document
 	core.DocumentOptions
@@ -29,10 +29,6 @@ func refusedDocument(err error) error {
 		return err
 	}
 	return badRequest(err)
-}
-
-func (s *Server) applyDocument(ctx context.Context, in NewDocument) (None, error) {
-	return None{}, s.Trust.ApplyDocument(ctx, in.Document, in.DocumentOptions)
 }
 
 func (s *Server) revokeIssuer(ctx context.Context, gateway Name) (None, error) {

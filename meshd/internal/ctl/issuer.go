@@ -33,13 +33,6 @@ func (s *Server) listTickets(_ context.Context, _ None) (Listing, error) {
 	return s.listing(func(i *core.Issuer) (core.Removal, error) { return core.Removal{Tickets: i.Tickets()}, nil })
 }
 
-// listAllTickets is listTickets with the open single-use tickets of the other issuers.
-func (s *Server) listAllTickets(_ context.Context, _ None) (Listing, error) {
-	return s.listing(func(i *core.Issuer) (core.Removal, error) {
-		return core.Removal{Tickets: append(i.Tickets(), i.OtherTickets()...)}, nil
-	})
-}
-
 func (s *Server) cancelTicket(_ context.Context, id Name) (Listing, error) {
 	return s.listing(func(i *core.Issuer) (core.Removal, error) {
 		t, err := i.Cancel(string(id))

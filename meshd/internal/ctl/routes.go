@@ -28,7 +28,6 @@ var (
 	ReplacePeerKey = newCall("POST /v1/peerkeys/{name}", (*Server).replacePeerKey)
 
 	ListTickets  = newCall("GET /v1/tickets", (*Server).listTickets)
-	AllTickets   = newCall("GET /v1/document/tickets", (*Server).listAllTickets)
 	CreateTicket = newCall("POST /v1/tickets", membersOnly((*Server).ticket))
 	CancelTicket = newCall("DELETE /v1/tickets/{name}", (*Server).cancelTicket)
 	ListGrants   = newCall("GET /v1/grants", (*Server).listGrants)
@@ -49,10 +48,9 @@ var (
 	ConfirmPolicy = newCall("POST /v1/policy/confirm", (*Server).confirmPolicy)
 	TestPolicy    = newCall("POST /v1/verdict", (*Server).testPolicy).within(policyBounds)
 
-	GetDocument   = newCall("GET /v1/document", (*Server).document)
-	PlanDocument  = newCall("POST /v1/document", (*Server).planDocument).within(policyBounds)
-	ApplyDocument = newCall("PUT /v1/document", membersOnly((*Server).applyDocument)).within(policyBounds)
-	RevokeIssuer  = newCall("DELETE /v1/issuers/{name}", membersOnly((*Server).revokeIssuer))
+	GetDocument  = newCall("GET /v1/document", (*Server).document)
+	PlanDocument = newCall("POST /v1/document", (*Server).planDocument).within(policyBounds)
+	RevokeIssuer = newCall("DELETE /v1/issuers/{name}", membersOnly((*Server).revokeIssuer))
 
 	ExportFile = newCall("GET /v1/file", (*Server).exportFile).within(fileBounds)
 	PlanFile   = newCall("POST /v1/file", (*Server).planFile).within(fileBounds)
@@ -72,10 +70,10 @@ var calls = []route{
 	GetAbout, GetStatus, GetRoutes, GetNames, Reload, Drain, Undrain,
 	GetMatrix, MatrixHosts, SendPing, Diagnose, GetFindings, Impair, Measure,
 	ListRouteSets, GetRouteSet, PutRouteSet, DeleteRouteSet, ListPeerKeys, ReplacePeerKey,
-	ListTickets, AllTickets, CreateTicket, CancelTicket, ListGrants, AddGrant, ReleaseGrant, PlanRemoval, RemoveMember,
+	ListTickets, CreateTicket, CancelTicket, ListGrants, AddGrant, ReleaseGrant, PlanRemoval, RemoveMember,
 	AddIssuer, Leave, Recover, GetAudit,
 	Policy, PolicyHits, CheckPolicy, SetPolicy, ConfirmPolicy, TestPolicy,
-	GetDocument, PlanDocument, ApplyDocument, RevokeIssuer,
+	GetDocument, PlanDocument, RevokeIssuer,
 	ExportFile, PlanFile, ApplyFile,
 	ExportAuthority, ImportAuthority, DeleteAuthority, Request, Install, RemoveOrganisation, Rotate,
 }

@@ -54,9 +54,8 @@ func TestFindingsFollowFromTheStatus(t *testing.T) {
 		"(nat)":                 func(d *daemon) { d.Self.NAT = core.NATSymmetric },
 		"(path-mtu)":            func(d *daemon) { d.Peers[0].MTU = 1312 },
 		"(single-issuer)":       func(d *daemon) { d.Self.Issuers, d.Peers[0].Issuer = d.Self.Issuers[:1], false },
-		"(route-collision)":     func(d *daemon) { d.Refused = []core.RefusedStatus{{Reason: "not within the accept list"}} },
+		"(route-collision)":     func(d *daemon) { d.Refused = []core.RefusedStatus{{Filtered: true}} },
 		"issuer-down peer-down": func(d *daemon) { d.Self.Issuer, d.Peers[0].State = false, core.PeerUnreachable },
-		"old-daemon warning":    func(d *daemon) { d.err, d.Warnings = ctl.ErrOldDaemon, []string{"x; fix: reboot"} },
 	} {
 		d := &daemon{Status: ctl.Status{Status: core.Status{
 			Time: time.Now(), Self: core.SelfStatus{Gateway: "a", MTU: 1420, Issuer: true, Issuers: []string{"a", "b"}},

@@ -126,7 +126,7 @@ func (largeMesh) peer(i int) core.PeerStatus {
 	site := fmt.Sprintf("%s-%02d", []string{"africa", "america", "asia", "europe", "oceania"}[i/20], i%20)
 	c := largeMesh{}.cell(0, i)
 	p := core.PeerStatus{
-		Gateway: "gw-" + site, Site: site, ID: core.GatewayID{byte(i)}.String(), State: core.PeerUp, RTT: c.RTT, Loss: *c.Loss, Software: "meshd 0.3.0",
+		Gateway: "gw-" + site, Site: site, ID: core.GatewayID{byte(i)}.String(), State: core.PeerUp, RTT: c.RTT, Loss: *c.Loss, Software: "meshd 0.6.0",
 		Path: netip.AddrPortFrom(netip.AddrFrom4([4]byte{203, 0, 113, byte(i)}), core.DefaultPort), Since: time.Now().Add(-time.Hour),
 	}
 	if c.State == core.CellDown {

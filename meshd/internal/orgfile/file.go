@@ -116,7 +116,7 @@ func (p *parser) file(f *File, root *yaml.Node) {
 }
 
 // basePrefix begins the line with the base. The base names the version of the organisation at the export, so that an issuer
-// can refuse a stale file. It is a YAML comment, so that an issuer of 0.5.0 can apply the file too.
+// can refuse a stale file. It is a YAML comment.
 const basePrefix = "# meshd base: "
 
 var basePattern = regexp.MustCompile(`^[1-9][0-9]{0,11}-[0-9a-f]{8}$`)

@@ -31,7 +31,6 @@ func TestStateFollowsWhatWasObserved(t *testing.T) {
 		{"exit that drops", self{OffersExit: true, ExitUsers: sites}, "exit", []State{Degraded}},
 		{"fallback", self{ExitNodes: sites, ExitNode: "b", ExitGateway: "gw-b"}, "", []State{Unavailable, Available, Unknown}},
 		{"no exit node", self{ExitNodes: sites[:2], ExitNode: "a", ExitGateway: "gw-a", ExitProblem: "down"}, "exit", []State{Unavailable, Unavailable}},
-		{"daemon of 0.4.0", self{ExitNode: "a", ExitGateway: "gw-a"}, "exit", []State{Degraded}},
 		{"SNAT", self{SNAT: lans, SNATInUse: lans[1:]}, "", []State{Unknown, Active}},
 		{"untracked SNAT", self{SNAT: lans[:1]}, "untracked", []State{Degraded}},
 		{"no server", servers(), "", []State{Unknown}},

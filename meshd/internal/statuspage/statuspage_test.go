@@ -131,7 +131,7 @@ func TestValuesOfPeersAreBroughtIntoRange(t *testing.T) {
 		{core.MatrixCell{State: core.CellSelf}, cell{state: cellUnknown}},
 		{core.MatrixCell{State: core.CellUp, RTT: -1e9, Loss: new(-1.0)}, cell{cellDirect, 0, 0}},
 		{core.MatrixCell{State: core.CellUp, RTT: math.MaxInt64, Loss: new(1e300)}, cell{cellDirect, 1000, 60e6}},
-		{core.MatrixCell{State: core.CellUp, RTT: time.Millisecond, Relayed: true}, cell{cellRelayed, -1, 1000}}, // before 0.3.0
+		{core.MatrixCell{State: core.CellUp, RTT: time.Millisecond, Relayed: true}, cell{cellRelayed, -1, 1000}}, // the loss is not known
 	} {
 		if got := newCell(c.reported); got != c.want {
 			t.Errorf("%+v: got %+v, want %+v", c.reported, got, c.want)
