@@ -50,22 +50,20 @@ func TestIssuersStillAgreeAfterManyJobs(t *testing.T) {
 	testwait.Long(t)
 	t.Parallel()
 	withTwoIssuers(t, func(t *testing.T, w *world) {
-		// One job joins for real; its entries in the ledger are copied for the others.
+		// The jobs are stored in the oldest format of the ledger, which is the easiest to write.
 		const jobs = 5000
-		_, err := w.join(joiner, new(core.MemStore), w.mustTicket(core.TicketRequest{Site: "job-000000", Prefixes: mustPrefixes(t, "100.64.100.100/32")}))
-		w.must(err)
 		w.lose(0)
 		var ledger map[string]json.RawMessage
-		var gateways map[string]map[string]any
-		var grants map[string][]map[string]json.RawMessage
+		gateways := make(map[string]map[string]any)
+		grants := make(map[string][]map[string]any)
 		w.must(json.Unmarshal(mustLoad(t, w.stores[0], "issuer.ledger"), &ledger))
-		w.must(json.Unmarshal(ledger["gateways"], &gateways))
-		w.must(json.Unmarshal(ledger["grants"], &grants))
-		for i := 1; i < jobs; i++ {
+		until := time.Now().AddDate(0, 1, 0)
+		for i := range jobs {
 			site, p := fmt.Sprintf("job-%06d", i), netip.PrefixFrom(netip.AddrFrom4([4]byte{100, 65, byte(i >> 8), byte(i)}), 32)
-			g := gateways["gw-job-000000"]
-			gateways["gw-"+site] = map[string]any{"site": site, "identity": fmt.Appendf(nil, "%032d", i), "generation": 1, "prefixes": []netip.Prefix{p}, "until": g["until"]}
-			grants[site] = []map[string]json.RawMessage{{"prefix": fmt.Appendf(nil, "%q", p), "number": grants["job-000000"][0]["number"]}}
+			gateways["gw-"+site] = map[string]any{
+				"site": site, "identity": fmt.Appendf(nil, "%032d", i), "generation": 1, "prefixes": []netip.Prefix{p}, "until": until,
+			}
+			grants[site] = []map[string]any{{"prefix": p, "number": 1}}
 		}
 		ledger["gateways"], _ = json.Marshal(gateways)
 		ledger["grants"], _ = json.Marshal(grants)

@@ -116,7 +116,7 @@ func (i *Issuer) checkRenewalLocked(chain trust.Chain, identity trust.IdentityKe
 		return errRemoved
 	}
 	keyRemoved := l.members.rows[key(identity)].removed() || l.members.rows[key(c.Identity)].removed()
-	// Release 0.2.0 kept no tombstone of a removed gateway, but only its name and its last generation.
+	// A removal from a legacyLedger has no tombstone, but only a name and a generation.
 	nameRemoved := expired && c.Generation <= l.removedNames.rows[c.Gateway].Generation
 	if keyRemoved || nameRemoved {
 		return errRemoved

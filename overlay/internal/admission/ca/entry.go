@@ -212,7 +212,7 @@ func (t *ledgerTicket) join(other *ledgerTicket) *ledgerTicket {
 	return &out
 }
 
-// plain reports whether the ticket is neither reusable, ephemeral nor pooled. Release 0.2.0 knows only plain tickets.
+// plain reports whether the ticket is neither reusable, ephemeral nor pooled.
 func (t *ledgerTicket) plain() bool { return t.Admission == trust.Admission{} }
 
 // organisation is the row of another organisation, under its name. It reserves the organisation's names and
@@ -226,10 +226,10 @@ func (o organisation) join(other organisation) organisation {
 	return organisation{max(o.SitePrefix, other.SitePrefix), cidr.Normalize(slices.Concat(o.Ranges, other.Ranges))}
 }
 
-// removedName is all that release 0.2.0 kept of a removed gateway, under its name.
+// removedName is all that a legacyLedger has kept of a removed gateway, under its name.
 type removedName struct {
 	Generation uint64    `json:"generation"`     // the last generation of the removed gateway
-	Since      time.Time `json:"since,omitzero"` // when a release later than 0.2.0 first saw the row
+	Since      time.Time `json:"since,omitzero"` // when an issuer first saw the row
 }
 
 func (r removedName) join(other removedName) removedName {

@@ -186,24 +186,24 @@ func TestFullDiskChangesNoGrantAndMakesNoTicket(t *testing.T) {
 	}
 }
 
-func TestMergedSnapshotReservesNamesAndPrefixes(t *testing.T) {
+func TestMergedPageReservesNamesAndPrefixes(t *testing.T) {
 	f := newFounder(t)
 	f.redeem(f.mustTicket("two", "10.2.0.0/16"), newKeys())
 	f.mustTicket("three", "10.3.0.0/16")
 	other := New(Config{Store: new(statetest.Store), Root: f.local.Self.Root}, f.key, f.delegation, nil)
 	for range 2 {
-		if conflicts := statetest.Must(other.Merge(f.local.Self.ID, statetest.Must(f.Snapshot(f.now)))).Conflicts; len(conflicts) > 0 {
+		if conflicts := statetest.Must(other.Merge(statetest.Must(f.Page(FirstPage)))).Conflicts; len(conflicts) > 0 {
 			t.Errorf("conflicts: %v", conflicts)
 		}
 	}
-	if got := other.Members(); len(got) != 2 || !got[0].Issuer || got[1].Gateway != "gw-two" {
-		t.Errorf("members %+v, want the issuer gw-one, and gw-two", got)
+	if got := other.Members(); len(got) != 2 || got[0].Gateway != "gw-one" || got[1].Gateway != "gw-two" {
+		t.Errorf("members %+v, want gw-one and gw-two", got)
 	}
 	if _, err := other.NewTicket(TicketRequest{Site: "four", Prefixes: prefixes("10.3.0.0/24")}, f.local.Self, seeds, f.now); err == nil {
 		t.Error("made a ticket for a prefix that the other issuer's open ticket reserves")
 	}
-	if _, err := other.Merge(f.local.Self.ID, []byte(`{"gateways":{"gw-x":null}}`)); err == nil {
-		t.Error("merged a gateway without an identity")
+	if _, err := other.Merge([]byte(`{"rows":{}}`)); err == nil {
+		t.Error("merged a page without a cursor")
 	}
 }
 

@@ -1,19 +1,15 @@
 package ca
 
 import (
-	"crypto/ed25519"
 	"errors"
 	"fmt"
 	"net/netip"
 	"slices"
-	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
-	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state/statetest"
 )
@@ -125,19 +121,6 @@ func TestJoinRefusesACertificateOfAnotherKindThanTheTicket(t *testing.T) {
 	c.Leaf = false
 	reply := f.grantReply(statetest.Must(c.Sign(f.local.Self.Mesh, f.delegation, f.key)).Raw())
 	if _, err := trust.VerifyReply(ticket.Parsed, c.Identity, &reply); !errors.Is(err, trust.ErrTicketMismatch) {
-		t.Errorf("got %v", err)
-	}
-}
-
-func TestTicketOfLeavesIsRefusedWhileAnIssuerIsOlder(t *testing.T) {
-	f := newFounder(t).followClock()
-	r := f.wantJoin(f.ticketFor(TicketRequest{Site: "two", Prefixes: []netip.Prefix{netip.MustParsePrefix("10.2.0.0/16")}}), "gw-two [10.2.0.0/16]")
-	old := record.Record{
-		Chain: r.chain, Sequence: 1, WireGuard: trust.ExchangeKey{1}, Link: trust.ExchangeKey{2}, Capabilities: record.RenewsPooled,
-		IssuerProof: ed25519.Sign(f.key, trust.IssuerProof(f.local.Self.Mesh, state.PublicKey(r.keys.Identity))),
-	}
-	statetest.Must(f.local.Registry.Offer(statetest.Must(old.Sign(f.local.Self.Mesh, r.keys.Identity)), peers.FromGossip))
-	if _, err := f.NewTicket(leafTicket("10.200.0.0/16"), f.local.Self, seeds, f.now); !errors.Is(err, ErrTicketRequest) || !strings.Contains(err.Error(), "gw-two") {
 		t.Errorf("got %v", err)
 	}
 }

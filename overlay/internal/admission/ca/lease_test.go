@@ -1,8 +1,6 @@
 package ca
 
 import (
-	"bytes"
-	"crypto/ed25519"
 	"errors"
 	"fmt"
 	"net/netip"
@@ -265,22 +263,6 @@ func TestTicketThatCannotWorkIsRefused(t *testing.T) {
 		if _, err := f.NewTicket(req, f.local.Self, seeds, f.now); !errors.As(err, new(*OverlapError)) {
 			t.Errorf("%+v: %v, want an overlap", req, err)
 		}
-	}
-}
-
-func TestIssuerOfAnEarlierReleaseGetsNoEphemeralTicket(t *testing.T) {
-	f := newFounder(t).followClock()
-	f.ticketFor(ci(5, "10.200.0.0/24"))
-	// After a downgrade it would redeem the ticket for the whole pool.
-	if stored := statetest.Must(f.local.Store.Load(fileLedger)); !bytes.Contains(stored, []byte(`"tickets":{}`)) {
-		t.Errorf("the part of the ledger that release 0.2.0 reads has the ticket: %s", stored)
-	}
-	old := f.wantJoin(f.mustTicket("two"), "gw-two []")
-	statetest.Must(0, f.announce(old, func(r *record.Record) {
-		r.IssuerProof = ed25519.Sign(f.Key(), trust.IssuerProof(f.local.Self.Mesh, r.Chain.Certificate.Identity))
-	}))
-	if _, err := f.NewTicket(ci(5, "10.200.0.0/24"), f.local.Self, seeds, f.now); err == nil || !strings.Contains(err.Error(), "gw-two runs an earlier release") {
-		t.Errorf("got %v", err)
 	}
 }
 

@@ -113,7 +113,7 @@ func (f *founder) second() *Issuer {
 func pull(to, from *Issuer, cursor string) (_ string, pages, bytes int) {
 	for m := (Merged{Cursor: cursor, More: true}); m.More; pages++ {
 		raw := statetest.Must(from.Page(m.Cursor))
-		m = statetest.Must(to.Merge(trust.GatewayID{1}, raw))
+		m = statetest.Must(to.Merge(raw))
 		cursor, bytes = m.Cursor, bytes+len(raw)
 	}
 	return cursor, pages, bytes
@@ -302,12 +302,11 @@ func TestLimitWarnsThenStopsTicketsButNotRemovals(t *testing.T) {
 
 // FuzzMerge checks that nothing from another issuer makes this one panic, or write a ledger that it cannot read.
 func FuzzMerge(f *testing.F) {
-	f.Add(statetest.Must(json.Marshal(page{Rows: randomRows(rand.New(rand.NewPCG(1, 1)))})))
-	f.Add([]byte(`{"gateways":{"a":{"identity":"AQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQE=","prefixes":["10.0.0.0/8"],"turns":{"10.1.0.0/16":1}}},"removed":{"b":1},"open":[{}]}`))
-	f.Add([]byte(`{"rows":{"tickets":{"00":null},"members":{"":{}}}}`))
+	f.Add(statetest.Must(json.Marshal(page{Rows: randomRows(rand.New(rand.NewPCG(1, 1))), Cursor: FirstPage})))
+	f.Add([]byte(`{"rows":{"tickets":{"00":null},"members":{"":{}}},"cursor":"0"}`))
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		g := newFounder(t)
-		if _, err := g.Merge(trust.GatewayID{1}, raw); err != nil {
+		if _, err := g.Merge(raw); err != nil {
 			return
 		}
 		g.Members()
@@ -330,7 +329,7 @@ func TestWithdrawalOfAnIssuerThatWasSwitchedOffIsApplied(t *testing.T) {
 		chain = statetest.Must(f.Renew(chain, f.now))
 	}
 	f.cfg.Now = func() time.Time { return f.now }
-	statetest.Must(f.Merge(trust.GatewayID{1}, statetest.Must(json.Marshal(page{Rows: rows{Members: map[key]*member{origin: withdrawal}}}))))
+	statetest.Must(f.Merge(statetest.Must(json.Marshal(page{Rows: rows{Members: map[key]*member{origin: withdrawal}}, Cursor: FirstPage}))))
 	f.pass(1)
 	if got := statetest.Must(f.Renew(chain, f.now)).Certificate.Grants; len(got) != 1 || got[0].Prefix == two[0] {
 		t.Errorf("after the withdrawal of %v the certificate grants %v", two[0], got)

@@ -119,7 +119,7 @@ func (i *Issuer) decideLocked(id string, req *trust.EnrolRequest, now time.Time)
 		return i.admitOrganisationLocked(id, entry, req.Identity, now)
 	}
 	prefixErr := i.checkFreeLocked(entry.Site, entry.Prefixes, now)
-	roleErr := i.checkRolesLocked(entry.Site, nil, entry.Roles, now)
+	roleErr := i.checkRolesLocked(nil, entry.Roles, now)
 	if err := cmp.Or(prefixErr, roleErr); err != nil {
 		return refuse(err.Error())
 	}

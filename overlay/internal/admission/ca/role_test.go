@@ -1,7 +1,6 @@
 package ca
 
 import (
-	"crypto/ed25519"
 	"errors"
 	"fmt"
 	"strings"
@@ -10,9 +9,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
-	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers/peerstest"
-	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state/statetest"
 )
 
@@ -84,35 +81,6 @@ func TestDomainThatCannotBeGrantedIsRefused(t *testing.T) {
 		}
 	}
 	mustChange(f.Widen(WidenRequest{Gateway: "gw-two", Roles: Roles{Domains: []string{"lab.corp.example"}}}, f.now))
-}
-
-func TestRolesAreRefusedWhileAnIssuerWouldUndoThem(t *testing.T) {
-	f, keys := newFounder(t), newKeys()
-	_, chain := f.redeem(f.mustTicket("two", "10.2.0.0/16"), keys)
-	domain := Roles{Domains: []string{"corp.example"}}
-	mustChange(f.Widen(WidenRequest{Gateway: "gw-two", Roles: domain}, f.now))
-	r := record.Record{Chain: statetest.Must(f.Renew(chain, f.now)), WireGuard: trust.ExchangeKey{1}, Link: trust.ExchangeKey{2}}
-	r.IssuerProof = ed25519.Sign(f.key, trust.IssuerProof(f.local.Self.Mesh, state.PublicKey(keys.Identity)))
-	for _, step := range []struct {
-		capabilities    record.Capabilities
-		roles           Roles
-		refused, shared bool
-	}{
-		{0, Roles{Exit: true}, true, false},
-		{record.RenewsRoles, Roles{Domains: []string{"lab.corp.example"}}, false, false},
-		{record.RenewsRoles, domain, true, false},
-		{record.RenewsRoles | record.SharesDomains, domain, false, true},
-	} {
-		if r.Capabilities != step.capabilities || r.Sequence == 0 {
-			r.Sequence++
-			r.Capabilities = step.capabilities
-			statetest.Must(f.local.Registry.Offer(statetest.Must(r.Sign(f.local.Self.Mesh, keys.Identity)), peers.FromGossip))
-		}
-		_, _, err := f.Widen(WidenRequest{Gateway: "gw-one", Roles: step.roles}, f.now)
-		if (err != nil) != step.refused || err != nil && !strings.Contains(err.Error(), "issuer gw-two runs an earlier release") || f.SharesDomains() != step.shared {
-			t.Errorf("%+v: got %v; shared: %v", step, err, f.SharesDomains())
-		}
-	}
 }
 
 func TestDomainOfAnotherOrganisationIsRefused(t *testing.T) {

@@ -12,8 +12,7 @@ import (
 
 // freeSlotLocked returns the first free name and address of a ticket, or an error if the organisation is full or no slot is free.
 //
-// Names are reused as early as possible. Gateways of release 0.2.0 keep the record of a name's previous member for two more
-// hours, unless a new record with that name supersedes it.
+// Names are reused as early as possible.
 func (i *Issuer) freeSlotLocked(id string, t *ledgerTicket, now time.Time) (lease, error) {
 	switch registry := i.cfg.Registry; {
 	case registry == nil: // Without a registry, the numbers of leaves and gateways are unknown.
@@ -42,8 +41,8 @@ func (i *Issuer) freeSlotLocked(id string, t *ledgerTicket, now time.Time) (leas
 	return lease{}, fmt.Errorf("the name %s is not free; %s", t.Gateway, advice)
 }
 
-// preferUnrevoked returns the first slot whose name no removed member had, or else the first slot. Local rules, host
-// firewalls and older gateways may still trust the address of a removed member.
+// preferUnrevoked returns the first slot whose name no removed member had, or else the first slot. Local rules and
+// host firewalls may still trust the address of a removed member.
 func (l *ledger) preferUnrevoked(slots iter.Seq[lease]) (first lease, ok bool) {
 	revoked := l.removedGateways()
 	for slot := range slots {

@@ -17,7 +17,7 @@ import (
 // organisation are standbys, which admit members while they do not reach the owner. The requests of such a ticket are
 // encrypted to a key of the ticket, which the ledger replicates.
 
-// standbyKeys are what a standby needs of a ticket. Issuers up to release 0.4.0 replicate the row without them.
+// standbyKeys are what a standby needs of a ticket. A stored row may lack them.
 type standbyKeys struct {
 	Request    []byte `json:"request"`    // the X25519 private key that decrypts the requests
 	Delegation []byte `json:"delegation"` // of the issuing key that has signed the ticket

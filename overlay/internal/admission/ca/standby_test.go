@@ -22,7 +22,7 @@ func (f *founder) standby() *founder {
 }
 
 func (f *founder) mergeFrom(other *founder) {
-	statetest.Must(f.Merge(other.local.Self.ID, statetest.Must(other.Page(FirstPage))))
+	statetest.Must(f.Merge(statetest.Must(other.Page(FirstPage))))
 }
 
 func TestEachSideOfAPartitionSpendsTheRemainingUsesOnOtherSlots(t *testing.T) {
@@ -62,20 +62,20 @@ func TestStandbyRefuses(t *testing.T) {
 	other.wantNoJoin("the ticket of a removed issuer", ticket, trust.EnrolUnknownTicket)
 }
 
-func TestStandbyGetsTheKeyThatAnOlderIssuerHasDropped(t *testing.T) {
+func TestStandbyGetsTheKeyThatItsRowLacks(t *testing.T) {
 	f := newFounder(t)
 	other := f.standby()
 	ticket := f.ticketFor(ci(2, "10.200.0.0/24"))
 	other.wantNoJoin("an owner that has forgotten the ticket", ticket, trust.EnrolUnknownTicket)
 	sealed := statetest.Must(trust.SealRequest(ticket.Parsed, newKeys().Identity, statetest.Must(ecdh.X25519().GenerateKey(rand.Reader))))
 	self := &state.Identity{Mesh: f.local.Self.Mesh, Keys: newKeys()}
-	older := bytes.ReplaceAll(statetest.Must(f.Page(FirstPage)), []byte(`"standby"`), []byte(`"unknown"`))
-	statetest.Must(other.Merge(f.local.Self.ID, older))
+	withoutKeys := bytes.ReplaceAll(statetest.Must(f.Page(FirstPage)), []byte(`"standby"`), []byte(`"unknown"`))
+	statetest.Must(other.Merge(withoutKeys))
 	if _, _, err := other.Redeem(sealed, self, f.now); err == nil || other.IsStandby(sealed) {
 		t.Error("an issuer without the key has read the request")
 	}
 	other.mergeFrom(f)
-	statetest.Must(other.Merge(f.local.Self.ID, older))
+	statetest.Must(other.Merge(withoutKeys))
 	if _, admitted, err := other.Redeem(sealed, self, f.now); !admitted {
 		t.Errorf("not admitted: %v", err)
 	}

@@ -119,7 +119,7 @@ func (i *Issuer) newTicketLocked(
 		return Ticket{}, fmt.Errorf("the tickets for leaves have %d pools, which is the limit; cancel one with meshd tickets cancel",
 			record.MaxPools)
 	}
-	if err := i.checkAndNameTicketLocked(entry, self.ID, now); err != nil {
+	if err := i.checkAndNameTicketLocked(entry, now); err != nil {
 		return Ticket{}, err
 	}
 	epoch, err := hex.DecodeString(i.ledger.id)
@@ -173,7 +173,7 @@ func (i *Issuer) newTicketLocked(
 
 // checkAndNameTicketLocked refuses a ticket whose names, prefixes or roles conflict with the mesh. It sets entry.Gateway
 // for the ticket of an organisation, and for a ticket without a name.
-func (i *Issuer) checkAndNameTicketLocked(entry *ledgerTicket, self trust.GatewayID, now time.Time) error {
+func (i *Issuer) checkAndNameTicketLocked(entry *ledgerTicket, now time.Time) error {
 	if isOrganisation := entry.SitePrefix != ""; isOrganisation {
 		entry.Gateway = entry.Site
 		_, err := i.delegateLocked(entry, i.delegation.Key, now) // a dry run
@@ -185,7 +185,7 @@ func (i *Issuer) checkAndNameTicketLocked(entry *ledgerTicket, self trust.Gatewa
 	if entry.Gateway == "" {
 		entry.Gateway = i.freeNameLocked(entry.Site, now)
 	}
-	return cmp.Or(i.checkAdmissionLocked(entry, self, now), i.checkRolesLocked(entry.Site, nil, entry.Roles, now))
+	return cmp.Or(i.checkAdmissionLocked(entry, now), i.checkRolesLocked(nil, entry.Roles, now))
 }
 
 // freeNameLocked returns the first of gw-SITE, gw-SITE-2, gw-SITE-3 and so on that is in no ledger entry or record.

@@ -212,7 +212,6 @@ func save(store state.Store, t *trust.Ticket, chain trust.Chain, reply *trust.En
 		state.File{Name: state.FileGenesis, Data: t.Root.Genesis.Raw()},
 		state.File{Name: state.FileEpochs, Data: state.EncodeList(t.Epochs)},
 		state.File{Name: state.FileSeeds, Data: seeds},
-		state.File{Name: state.FileRedeemer, Data: t.RedeemerIdentity[:]},
 		state.File{Name: state.FileRecords, Data: state.EncodeList(reply.Records)},
 		state.File{Name: state.FileDelegation, Data: chain.Delegation.Raw()},
 		state.File{Name: state.FileCertificate, Data: chain.Certificate.Raw()},

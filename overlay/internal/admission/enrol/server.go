@@ -39,7 +39,7 @@ type Server struct{ cfg Config }
 // New returns a Server.
 func New(cfg Config) *Server { return &Server{cfg} }
 
-// standbyTimeout is how long another standby has to answer. An issuer of an earlier release does not answer.
+// standbyTimeout is how long another standby has to answer.
 const standbyTimeout = 2 * time.Second
 
 // Handle answers the encrypted request of a joining machine. It is stream.Config.Enrol.

@@ -8,7 +8,6 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 	"github.com/planetmesh/planetmesh/overlay/internal/admission/ca"
-	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state/statetest"
 )
@@ -87,8 +86,6 @@ func (g *gateway) hasRootKey() bool {
 	return err == nil
 }
 
-func recovers(r *record.Record) { r.Capabilities |= record.Recovers }
-
 func TestRecoveryIsCompleteOrNotBegun(t *testing.T) {
 	testwait.Long(t)
 	for _, stolen := range []bool{true, false} { // meshd recover --stolen at a member, and meshd rotate authority
@@ -97,9 +94,9 @@ func TestRecoveryIsCompleteOrNotBegun(t *testing.T) {
 				g = member
 			}
 			root := g.local.CA
-			without, offline := g.local.Add(root.Gateway("gw-three", "three").Record()), g.local.Add(root.Gateway("gw-four", "four").Record(recovers))
+			without, offline := g.local.Add(root.Gateway("gw-three", "three").Record()), g.local.Add(root.Gateway("gw-four", "four").Record())
 			if !stolen {
-				g.local.Add(member.local.Gateway.Record(recovers))
+				g.local.Add(member.local.Gateway.Record())
 			}
 			req := RecoverRequest{
 				Secret: ca.SecretOf(root.Recovery), Next: ca.SecretOf(state.NewSigningKey()), Without: []string{"gw-three"}, Stolen: stolen, KeepIssuers: !stolen,
@@ -126,8 +123,8 @@ func TestKeyRotationIsCompleteOrNotBegun(t *testing.T) {
 	for _, atIssuer := range []bool{false, true} {
 		atEveryWrite(t, func(t *testing.T, issuer, g *gateway) (func() error, func() bool) {
 			if atIssuer {
-				issuer.local.Add(g.local.Gateway.Record(recovers))
-				statetest.Must(issuer.registry.PutOwn(issuer.local.Gateway.Record(recovers)))
+				issuer.local.Add(g.local.Gateway.Record())
+				statetest.Must(issuer.registry.PutOwn(issuer.local.Gateway.Record()))
 				g = issuer
 			}
 			old := g.self

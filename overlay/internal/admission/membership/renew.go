@@ -2,7 +2,6 @@ package membership
 
 import (
 	"context"
-	"crypto/ed25519"
 	"encoding/base64"
 	"errors"
 	"fmt"
@@ -12,7 +11,6 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/admission/ca"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
-	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
 )
 
@@ -190,10 +188,6 @@ func (s *Service) tryIssuers(ask func(trust.GatewayID) error) error {
 			ids = append(ids, r.ID)
 		}
 	}
-	// The issuer that enrolled this gateway comes last, if its record does not show that it issues.
-	if id, ok := s.enrolledBy(); ok && !slices.Contains(ids, id) && s.isOwnIssuer(id) {
-		ids = append(ids, id)
-	}
 	failed := errors.New("no other issuer is known")
 	for n, id := range ids {
 		err := ask(id)
@@ -212,22 +206,8 @@ func (s *Service) tryIssuers(ask func(trust.GatewayID) error) error {
 	return failed
 }
 
-// isOwnIssuer reports whether a gateway can renew this gateway's certificate. Usually that gateway's record shows it.
-// The founder, which has created the mesh, may run an old release whose record does not. Until the first recovery,
-// the gateway that enrolled this gateway therefore counts too.
+// isOwnIssuer reports whether a gateway can renew this gateway's certificate.
 func (s *Service) isOwnIssuer(id trust.GatewayID) bool {
-	if r, ok := s.registry.Get(id); ok && s.registry.IsOwnIssuer(r) {
-		return true
-	}
-	first, ok := s.enrolledBy()
-	return ok && id == first && s.self.Root.Epoch() == 0
-}
-
-// enrolledBy returns the issuer that redeemed this gateway's ticket, if the store names it.
-func (s *Service) enrolledBy() (trust.GatewayID, bool) {
-	b, err := s.self.Store.Load(state.FileRedeemer)
-	if err != nil || len(b) != ed25519.PublicKeySize {
-		return trust.GatewayID{}, false
-	}
-	return trust.IDOf(s.self.Mesh, trust.IdentityKey(b)), true
+	r, ok := s.registry.Get(id)
+	return ok && s.registry.IsOwnIssuer(r)
 }

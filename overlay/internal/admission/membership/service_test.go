@@ -76,7 +76,10 @@ func newPair(t *testing.T) (issuer, member *gateway) {
 		return g
 	}
 	issuer = open(one, state.KeyFile(state.FileIssuer, root.Issuing.Seed()), state.File{Name: state.FileIssuing, Data: root.Delegation.Raw()})
-	member = open(two, state.File{Name: state.FileRedeemer, Data: one.Chain.Certificate.Identity[:]})
+	member = open(two)
+	member.local.Add(one.Record(func(r *record.Record) {
+		r.IssuerProof = ed25519.Sign(root.Issuing, trust.IssuerProof(root.Root.ID(), one.Chain.Certificate.Identity))
+	}))
 	issuer.local.Add(two.Record())
 	return issuer, member
 }

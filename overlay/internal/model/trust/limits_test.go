@@ -11,22 +11,25 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/wire"
 )
 
+// smallQuota replaces RevocationQuota, to save signatures.
+const smallQuota = 512
+
 // TestEntriesBeyondTheQuotaAreNotFresh matters because what is fresh is written
 // to disk and passed on: a flood would keep every gateway busy.
 func TestEntriesBeyondTheQuotaAreNotFresh(t *testing.T) {
 	w := newWorld(t)
 	s := NewRevocations(w.root)
-	s.quota = OldRevocationQuota // fewer signatures
+	s.quota = smallQuota
 	entry := func(number uint64) []byte {
 		return w.revoke(t, Revocation{Kind: RevokeSerial, Target: make([]byte, 16), Number: number, Delegation: w.org}, newKey("org"))
 	}
-	for number := range uint64(OldRevocationQuota) {
+	for number := range uint64(smallQuota) {
 		if fresh, err := s.Add(entry(number+2), time.Time{}); !fresh || err != nil {
 			t.Fatalf("number %d: got %t, %v, want it to be fresh", number+2, fresh, err)
 		}
 	}
 	before := s.Digest()
-	for _, number := range []uint64{OldRevocationQuota + 2, 1 << 63} {
+	for _, number := range []uint64{smallQuota + 2, 1 << 63} {
 		if fresh, err := s.Add(entry(number), time.Time{}); fresh || err != nil {
 			t.Errorf("number %d beyond the quota: got fresh %t, %v", number, fresh, err)
 		}
@@ -37,7 +40,7 @@ func TestEntriesBeyondTheQuotaAreNotFresh(t *testing.T) {
 	if fresh, err := s.Add(entry(1), time.Time{}); !fresh || err != nil {
 		t.Errorf("the lowest of all: got fresh %t, %v", fresh, err)
 	}
-	if fresh, err := s.Add(entry(OldRevocationQuota+1), time.Time{}); fresh || err != nil {
+	if fresh, err := s.Add(entry(smallQuota+1), time.Time{}); fresh || err != nil {
 		t.Errorf("the one that it pushed out: got fresh %t, %v", fresh, err)
 	}
 }

@@ -219,7 +219,7 @@ func mustAdd(t testing.TB, s *Revocations, raws ...[]byte) {
 func TestQuotaLeavesAllSetsEqual(t *testing.T) {
 	w := newWorld(t)
 	var raws [][]byte
-	for i := range OldRevocationQuota + 40 {
+	for i := range smallQuota + 40 {
 		number := uint64(i/2 + 1) // two of each number
 		raws = append(raws, w.revoke(t, Revocation{
 			Kind: RevokeSerial, Target: binary.BigEndian.AppendUint64(make([]byte, 8), uint64(i)), Number: number, Delegation: w.org,
@@ -231,18 +231,18 @@ func TestQuotaLeavesAllSetsEqual(t *testing.T) {
 	var digests [][32]byte
 	for range 3 {
 		s := NewRevocations(w.root)
-		s.quota = OldRevocationQuota // fewer signatures
+		s.quota = smallQuota
 		random.Shuffle(len(raws), func(i, j int) { raws[i], raws[j] = raws[j], raws[i] })
 		mustAdd(t, s, raws...)
 		mustAdd(t, s, byAuthority)
-		if n := len(s.Raw()); n != OldRevocationQuota+1 {
-			t.Errorf("%d entries, want %d", n, OldRevocationQuota+1)
+		if n := len(s.Raw()); n != smallQuota+1 {
+			t.Errorf("%d entries, want %d", n, smallQuota+1)
 		}
 		if !s.Revoked(w.chain(t, c)) {
 			t.Error("the flood of one signer keeps out another's")
 		}
 		digests = append(digests, s.Digest())
-		if n := len(s.targets); n != OldRevocationQuota+1 {
+		if n := len(s.targets); n != smallQuota+1 {
 			t.Errorf("%d targets are left in the index", n)
 		}
 	}

@@ -42,7 +42,7 @@ const (
 	FileIssuing     = "issuer.delegation"
 	FileRecords     = "records"
 	FileSeeds       = "seeds"
-	FileRedeemer    = "redeemer"
+	FileRedeemer    = "redeemer"    // neither written nor read; a stored directory may have it
 	FileExports     = "exports"     // the grants that strict has pinned
 	FileSigners     = "signers"     // the issuers that may sign the ACL
 	FileSignerLists = "signerlists" // the accepted versions of the signer lists of all organisations
