@@ -127,7 +127,7 @@ type Forwarding struct {
 	Sends bool `json:"sends,omitempty"` // packets have passed into the mesh
 	Fails bool `json:"fails,omitempty"` // the traffic has failed, or the gateway yields
 
-	Test *ForwardingTest `json:"test,omitempty"` // set if the query has asked for a test, except by release 0.4.0
+	Test *ForwardingTest `json:"test,omitempty"` // set if the query has asked for a test
 }
 
 // ForwardingQuery is the argument of OpForwarding.
@@ -185,7 +185,7 @@ type Cell struct {
 	State   string        `json:"state"`
 	RTT     time.Duration `json:"rttNanos,omitempty"`
 	Relayed bool          `json:"relayed,omitempty"`
-	Loss    *float64      `json:"loss,omitempty"` // since 0.3.0
+	Loss    *float64      `json:"loss,omitempty"`
 }
 
 // ImpairRequest is the argument of OpImpair, and the wire form of overlay.ImpairRequest.

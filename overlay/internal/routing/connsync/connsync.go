@@ -234,8 +234,8 @@ func (s *Service) partners() []*record.Record {
 
 // syncOnce asks each partner for its flows, and adds them to the conntrack table.
 //
-// often says whether the next sync should follow soon. It is false if there are partners and none answers, as with
-// earlier releases, or if the requests cross a metered uplink.
+// often says whether the next sync should follow soon. It is false if there are partners and none answers,
+// or if the requests cross a metered uplink.
 func (s *Service) syncOnce(ctx context.Context) (often bool, err error) {
 	s.syncing.Lock()
 	defer s.syncing.Unlock()

@@ -52,7 +52,7 @@ func (s *Service) checkExits(ctx context.Context) (failing bool) {
 	}
 	var found []finding.Finding
 	for _, g := range s.exitGateways() {
-		f := forwarderOf(g)
+		f := forwarder{gateway: g.ID}
 		if !s.cfg.Peers.Alive(g.ID) || !s.stateOf(f).heldDown("") { // The empty domain stands for all other names.
 			continue
 		}

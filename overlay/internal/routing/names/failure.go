@@ -15,7 +15,7 @@ import (
 type failure uint16
 
 const (
-	unspecified   = failure(dns.ExtendedErrorCodeOther)                // no reason is known, as in the replies of releases before 0.5.0
+	unspecified   = failure(dns.ExtendedErrorCodeOther)                // no reason is known
 	serverRefuses = failure(dns.ExtendedErrorCodeProhibited)           // the DNS server has answered REFUSED
 	notServed     = failure(dns.ExtendedErrorCodeNotAuthoritative)     // the gateway does not resolve the name for this member
 	serverSilent  = failure(dns.ExtendedErrorCodeNoReachableAuthority) // the DNS server has not answered

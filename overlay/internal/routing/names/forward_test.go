@@ -370,17 +370,6 @@ func TestQueriesShareAStreamAndATCPConnection(t *testing.T) {
 	}
 }
 
-func TestGatewayOfRelease030GetsARequestForEachQuery(t *testing.T) {
-	m := newMesh(t)
-	one, two := m.granted("one", 1), m.granted("two", 2)
-	two.capabilities = 0
-	two.publish(Settings{Servers: newServer(t, "pc.two.planet.internal. A 10.2.0.5").at})
-	one.want(lan, "pc.two.planet.internal A", "NOERROR 10.2.0.5")
-	if n := one.streams.Load(); n != 0 {
-		t.Errorf("%d streams of a type that the peer does not know", n)
-	}
-}
-
 func TestSilentServerIsAFinding(t *testing.T) {
 	one := newMesh(t).granted("one", 1)
 	working := newServer(t, "pc.one.planet.internal. A 10.1.0.5").at

@@ -48,7 +48,6 @@ type gateway struct {
 	streams  atomic.Int32 // that it has opened for queries
 	forged   []byte       // replaces each response
 
-	capabilities record.Capabilities
 }
 
 func newMesh(t *testing.T) *mesh {
@@ -60,7 +59,7 @@ func (m *mesh) add(name, site, prefix string, mapping ...netmap.Entry) *gateway 
 }
 
 func (m *mesh) open(member *statetest.Gateway, mapping ...netmap.Entry) *gateway {
-	g := &gateway{Local: peerstest.Open(m.ca, member), mesh: m, capabilities: record.PipelinesDNS}
+	g := &gateway{Local: peerstest.Open(m.ca, member), mesh: m}
 	api := m.network.Add(m.t.Context(), g.Self, g.Report, func(ctx context.Context, from trust.GatewayID, req peerapi.Request, resp *peerapi.Response) error {
 		g.requests.Add(1)
 		switch resp.Object = g.forged; {
@@ -128,7 +127,7 @@ func (g *gateway) publish(s Settings) {
 }
 
 func (g *gateway) announce(digest [32]byte) {
-	raw := g.Gateway.Record(func(r *record.Record) { r.Names, r.Capabilities = digest, g.capabilities })
+	raw := g.Gateway.Record(func(r *record.Record) { r.Names = digest })
 	for _, other := range g.mesh.gateways {
 		if other != g {
 			other.Add(raw)

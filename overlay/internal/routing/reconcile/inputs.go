@@ -20,7 +20,7 @@ type scratch struct {
 	validated, alive, steady map[trust.GatewayID]bool // the fields of peers.State, as this pass counts them
 	states                   []peers.State            // in the order of announcements
 	endpoints                []endpoint               // used by unroutable
-	standbyReports           map[netip.Prefix]bool    // used by monitorActive
+	hasStandby               map[netip.Prefix]bool    // used by monitorActive
 }
 
 // heldDown reports whether a gateway answers, but is still in hold-down.
@@ -29,7 +29,7 @@ func (s *scratch) heldDown(id trust.GatewayID) bool { return s.alive[id] && !s.s
 var scratchPool = sync.Pool{New: func() any {
 	return &scratch{
 		validated: make(map[trust.GatewayID]bool), alive: make(map[trust.GatewayID]bool), steady: make(map[trust.GatewayID]bool),
-		standbyReports: make(map[netip.Prefix]bool),
+		hasStandby: make(map[netip.Prefix]bool),
 	}
 }}
 

@@ -121,17 +121,12 @@ func TestFaultNeedsAStandbyThatDoesBetter(t *testing.T) {
 		want  transitFault
 	}{
 		"host is off":              {ownTest{}, passes, noFault},
-		"standby has a dead port":  {ownTest{gatewaySilent: true}, passes, noFault},
 		"dead port":                {ownTest{}, &Forwarding{Test: &result{Reaches: true}}, faultLAN},
 		"policy drop":              {ownTest{dropsAll: true}, passes, faultChain},
 		"policy drop at both":      {ownTest{dropsAll: true}, &Forwarding{Test: &result{DropsAll: true, Passes: true}}, noFault},
 		"blackhole":                {ownTest{dropsTests: true}, passes, faultHost},
 		"both are strict":          {ownTest{dropsTests: true}, &Forwarding{Test: &result{}}, noFault},
-		"0.4.0, host is off":       {ownTest{}, &Forwarding{Works: true}, noFault},
-		"0.4.0, dead port":         {ownTest{gatewaySilent: true}, &Forwarding{}, faultLAN},
-		"0.4.0, blackhole":         {ownTest{dropsTests: true}, &Forwarding{}, faultHost},
-		"0.4.0 fails too":          {ownTest{dropsTests: true}, &Forwarding{Fails: true}, noFault},
-		"no answer, no real drops": {ownTest{dropsTests: true, gatewaySilent: true}, nil, noFault},
+		"no answer, no real drops": {ownTest{dropsTests: true}, nil, noFault},
 		"no answer, blackhole":     {ownTest{dropsTests: true, dropsTraffic: true}, nil, faultHost},
 	} {
 		if got := c.own.compare(c.other); got != c.want {
