@@ -92,7 +92,7 @@ func (d Debs) install(ctx context.Context, h host.Host, log func(string), missin
 	if err := keepDirectories(ctx, h, nil, names); err != nil { // nil: none of the packages is installed
 		return err
 	}
-	if err := keepRollback(ctx, d, rollbackCommand{aptPurge, names}); err != nil {
+	if err := keepRollback(ctx, d, rollbackCommand{journal.AptPurge, names}); err != nil {
 		return err
 	}
 	for _, f := range missing {

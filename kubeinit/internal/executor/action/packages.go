@@ -133,12 +133,9 @@ func (p Packages) changes(ctx context.Context, h host.Host, rpm bool) ([]phase.C
 	return changes, nil
 }
 
-// aptInstall begins the command that installs exact versions, and aptPurge begins the command that removes packages.
-var (
-	aptInstall = append(slices.Clip(journal.AptGet),
-		"--no-install-recommends", "--allow-downgrades", "--allow-change-held-packages", "install")
-	aptPurge = append(slices.Clip(journal.AptGet), "--allow-change-held-packages", "purge")
-)
+// aptInstall begins the command that installs exact versions.
+var aptInstall = append(slices.Clip(journal.AptGet),
+	"--no-install-recommends", "--allow-downgrades", "--allow-change-held-packages", "install")
 
 // prepareInstall returns the packages that the host has before an installation. It also prepares the rollback of a side
 // effect: the installation runs as a transient unit, for which systemd creates transientDir. If that directory is
@@ -287,7 +284,7 @@ func (p Packages) rollback(in installed, touched []string) []rollbackCommand {
 	}
 	return []rollbackCommand{
 		{[]string{"apt-mark", "unhold"}, unhold},
-		{aptPurge, purge},
+		{journal.AptPurge, purge},
 		{aptInstall, downgrade},
 		{[]string{"apt-mark", "hold"}, hold},
 	}

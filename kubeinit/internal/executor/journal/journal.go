@@ -77,6 +77,9 @@ func (l *Log) load(ctx context.Context) error {
 		return cli.Hint(fmt.Errorf("%s: journal %s: %w", l.host.Name(), File, err),
 			"inspect the file; without it kubeinit cannot roll back its changes on this host")
 	}
+	for i := range transactions {
+		transactions[i].convert()
+	}
 	l.transactions, l.size, l.torn, l.stale = transactions, len(data), torn, false
 	return nil
 }

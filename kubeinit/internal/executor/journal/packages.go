@@ -17,6 +17,9 @@ var AptGet = []string{
 	"env", "DEBIAN_FRONTEND=noninteractive", "apt-get", "-y", "-q", "-o", "DPkg::Lock::Timeout=300", "-o", "Dpkg::Options::=--force-confold",
 }
 
+// AptPurge begins the command that removes packages.
+var AptPurge = append(slices.Clip(AptGet), "--allow-change-held-packages", "purge")
+
 // Package is a package on a host.
 type Package struct {
 	Name, Version string
@@ -54,15 +57,11 @@ type packageCommand struct {
 	operands []string // NAME, or NAME=VERSION for a downgrade
 }
 
-// parsePackageCommand recognises the rollback commands that the package "action" stores, in all releases. "dnf install"
-// is not among them, because it removes nothing without --allowerasing. Releases up to 0.3.0 stored "dpkg --purge --",
-// which is converted to the equivalent apt command.
+// parsePackageCommand recognises the rollback commands that the package "action" stores. "dnf install" is not among them,
+// because it removes nothing without --allowerasing.
 func parsePackageCommand(args []string) (packageCommand, bool) {
-	// last is the argument in front of the operands.
-	for _, form := range []struct{ program, last, verb string }{
-		{"apt-get", "purge", "purge"}, {"apt-get", "install", "install"}, {"dpkg", "--", "purge"}, {"dnf", "remove", "remove"},
-	} {
-		if i := slices.Index(args, form.last); i > 0 && slices.Contains(args[:i], form.program) {
+	for _, form := range []struct{ program, verb string }{{"apt-get", "purge"}, {"apt-get", "install"}, {"dnf", "remove"}} {
+		if i := slices.Index(args, form.verb); i > 0 && slices.Contains(args[:i], form.program) {
 			c := packageCommand{form.verb, args[:i+1], args[i+1:]}
 			if form.program != "dnf" {
 				// AutomaticRemove in a host's apt.conf would make apt remove unrelated packages too.

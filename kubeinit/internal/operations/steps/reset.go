@@ -121,13 +121,6 @@ func (m *member) Undo(ctx context.Context, h host.Host) error {
 	if err := errors.Join(host.StopUnit(ctx, h, unitOf("init")), host.StopUnit(ctx, h, unitOf("join"))); err != nil {
 		return err
 	}
-	// tx.Deletes lists the paths that the stored script deletes. The script of release 0.2.0 and older empties the directory
-	// of etcd even on a worker, where the data belongs to another program. observeHost refuses the rollback if there is such data.
-	if !m.node.ControlPlane && slices.Contains(tx.Deletes(), etcdFiles) {
-		if _, err := observeHost(ctx, h, func(file string) bool { return strings.HasPrefix(file, kube.EtcdData) }); err != nil {
-			return err
-		}
-	}
 	if err := releaseVolumes(ctx, h, tx.Deletes()...); err != nil {
 		return err
 	}
