@@ -11,7 +11,7 @@ import (
 // docs/dev/architecture.md and docs/dev/kubeinit-internals.md say what belongs into each folder.
 var layers = map[string][]string{
 	"overlay/internal/":  {"model", "support", "host", "datapath", "peering", "routing", "admission", "diagnosis"},
-	"kubeinit/internal/": {"model", "config", "node", "executor", "output", "components", "operations", "command", "e2etest"},
+	"kubeinit/internal/": {"model", "config", "node", "executor", "output", "components", "operations", "command", "storedtest", "e2etest"},
 }
 
 // layerOf returns the tree of a package, and the position of the package's folder in that tree.
