@@ -109,7 +109,7 @@ type Unlisted struct {
 	Name string
 	// Proven says that kubeinit has enrolled this member. The proof is a grant of the member: either the address that
 	// enrolledFile has for its name, or the pod range that the decisions have for its name.
-	// Without a proof only the name matches, as for a host that failed to install under release 0.5.0.
+	// Without a proof only the name matches, as for a host that failed to install and whose line in enrolledFile is lost.
 	Proven bool
 	// Issuer is the host that can revoke the member.
 	Issuer string

@@ -56,7 +56,7 @@ func TestMembersConvergeToTheInventory(t *testing.T) {
 	}
 }
 
-// Release 0.5.0 kept no record, and a restore may lose it.
+// A restore may lose the record.
 func TestDecisionsProveAMemberWithoutARecord(t *testing.T) {
 	c := newCloud(t)
 	c.mustJoin()

@@ -109,7 +109,7 @@ func (s *session) saveBackup(ctx context.Context, d backup.Destination, identity
 		d.Keys, _ = backup.ReadKeys(file) // the key is optional with recipients
 	}
 	if explicit || len(d.Keys) == 0 {
-		// A scheduled job without the private key cannot identify its own backup of release 0.3.0, and must not fail.
+		// A scheduled job without the private key cannot identify a backup whose header lacks its origin, and must not fail.
 		// With KeepUnknown, backup.Save keeps such a file under another name.
 		d.KeepUnknown = func(name string) {
 			s.warn(fmt.Sprintf("%s is not known to be a backup of this cluster; it is kept as %s", d.File, name))

@@ -35,7 +35,7 @@ func (s *session) confirmDestructive(ctx context.Context, p phase.Plan, ask func
 }
 
 // confirmLosses warns of each loss, and asks the question unless yes, the value of --yes, is set. Without a terminal the
-// command continues unasked: the commands that call confirmLosses needed no --yes in release 0.4.0, and scripts rely on that.
+// command continues unasked: the manual lets scripts run the commands that call confirmLosses without --yes.
 func (s *session) confirmLosses(yes bool, question string, losses ...string) error {
 	for _, loss := range losses {
 		s.warn("will be lost: " + loss)

@@ -80,8 +80,8 @@ func (h *mountHost) Run(ctx context.Context, c host.Command) (host.Output, error
 
 func TestResetLeavesWhatIsInAVolume(t *testing.T) {
 	const (
-		// The line of release 0.2.0 that deletes, as far as it concerns /var/lib.
-		released = "rm -rf /var/lib/kubelet/* /var/lib/kubelet/.[!.]* /var/lib/etcd/* /var/lib/cni/*"
+		// What the reset script of a control plane deletes in /var/lib.
+		deletion = "rm -rf /var/lib/kubelet/* /var/lib/kubelet/.[!.]* /var/lib/etcd/* /var/lib/cni/*"
 		volume   = "disk/kubelet/pods/p/volumes/v"
 	)
 	for _, tt := range []struct {
@@ -115,7 +115,7 @@ echo results > nfs/thesis; mkdir -p "$1"; mount --bind nfs "$1"`); err != nil {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if err := intent.Keep(t.Context(), journal.Before{Type: journal.TypeCommand, Name: "kubeadm init", Commands: [][]string{{"sh", "-c", released}}}); err != nil {
+			if err := intent.Keep(t.Context(), journal.Before{Type: journal.TypeCommand, Name: "kubeadm init", Commands: [][]string{{"sh", "-c", deletion}}}); err != nil {
 				t.Fatal(err)
 			}
 			m := &member{api: kube.NewClient(kubetest.Planes()), node: kubeadm.Node{ControlPlane: true}}

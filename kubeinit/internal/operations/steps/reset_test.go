@@ -189,8 +189,8 @@ func TestApplyNeverResetsTheOnlyControlPlane(t *testing.T) {
 		}, "", "joined as a worker"},
 		{"journal deleted", remove(journal.File), "", "lost its journal"},
 	} {
-		for release, claimed := range map[string]bool{"current": true, "0.2.0": false} {
-			t.Run(tt.name+"/"+release, func(t *testing.T) {
+		for owner, claimed := range map[string]bool{"owner recorded": true, "owner not recorded": false} {
+			t.Run(tt.name+"/"+owner, func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
 					h := newPlane(t, journal.Done, claimed)
 					tt.change(h)
