@@ -78,9 +78,6 @@ linters:
       - linters: [errcheck]
         path: _test\.go
         text: "Error return value of `(.*\\.Close|os\\.RemoveAll)` is not checked"
-      # Package overlay marks the functions that only meshd needs as deprecated, so that its documentation folds them.
-      - linters: [staticcheck]
-        text: "SA1019: .* Only meshd needs this "
       # Inventories and backups have X25519 keys, and age refuses to encrypt one file to those and to post-quantum keys.
       - linters: [staticcheck]
         text: "SA1019: (filippo.io/)?age\\.(ParseRecipients|GenerateX25519Identity) "

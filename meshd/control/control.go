@@ -41,7 +41,7 @@ func Serve(ctx context.Context, g *meshnet.Gateway, dir string) error {
 	}()
 	var served *core.Mesh
 	for {
-		if mesh := g.Mesh(); mesh != served { // otherwise the mesh has ended, and the member has not joined again yet
+		if mesh := (*core.Mesh)(g.Mesh()); mesh != served { // otherwise the mesh has ended, and the member has not joined again yet
 			served = mesh
 			if err := serveMesh(ctx, mesh, dir); err != nil {
 				return err

@@ -316,7 +316,7 @@ func (c Config) Validate() error {
 			invalid("seed %v: %w", e, err)
 		}
 	}
-	errs = append(errs, validateRoutes(c.Routes), validateAttachedPrefixes(c.AttachedPrefixes), c.Offload.check(), c.checkSettings(c.Settings()))
+	errs = append(errs, validateRoutes(c.Routes), validateAttachedPrefixes(c.AttachedPrefixes), c.Offload.check(), c.checkSettings(SettingsOf(c)))
 	errs = append(errs, c.Names.settings().Validate(), c.checkMap(), c.checkExit(), c.checkRouting(), c.checkTrustEphemeral())
 	return errors.Join(errs...)
 }

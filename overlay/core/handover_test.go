@@ -60,7 +60,7 @@ func TestPlannedRestartOfOneOfAPairMovesRoutesAtOnce(t *testing.T) {
 			back := moved(t, w, prefix, owner.Name, line.back)
 			time.Sleep(time.Second) // virtual: both have to find each other
 			for _, g := range []*overlaytest.Gateway{owner, standby} {
-				if got := g.Mesh().Carrier(prefix); got != owner.Name {
+				if got := coreOf(g).Carrier(prefix); got != owner.Name {
 					t.Errorf("%s says that %s carries %v, want %s", g.Name, got, prefix, owner.Name)
 				}
 			}
@@ -104,7 +104,7 @@ func TestCarrierIsWhoOtherSitesSendTo(t *testing.T) {
 		prefix := owner.Prefixes[0]
 		owner.Crash()
 		time.Sleep(10 * time.Second) // virtual: the path between the two is not watched
-		if got := standby.Mesh().Carrier(prefix); got != standby.Name {
+		if got := coreOf(standby).Carrier(prefix); got != standby.Name {
 			t.Errorf("after a crash %s carries, want %s", got, standby.Name)
 		}
 		w.StartAll()
@@ -112,11 +112,11 @@ func TestCarrierIsWhoOtherSitesSendTo(t *testing.T) {
 		for range 200 {
 			time.Sleep(100 * time.Millisecond) // virtual
 			synctest.Wait()
-			if owner.Mesh().Carrier(prefix) != carries(w.Gateway(3), prefix) {
+			if coreOf(owner).Carrier(prefix) != carries(w.Gateway(3), prefix) {
 				differ += 100 * time.Millisecond
 			}
 		}
-		if got := owner.Mesh().Carrier(prefix); got != owner.Name || differ > 1500*time.Millisecond {
+		if got := coreOf(owner).Carrier(prefix); got != owner.Name || differ > 1500*time.Millisecond {
 			t.Errorf("%s carries in the end, and the gateway was wrong for %v", got, differ)
 		}
 	})
@@ -131,7 +131,7 @@ func TestDrainedGatewayIsTheLastResortUntilItIsToldOtherwise(t *testing.T) {
 		prefix := owner.Prefixes[0]
 		drain := func(g *overlaytest.Gateway, drained bool, want error) {
 			t.Helper()
-			if err := g.Mesh().SetDrained(t.Context(), drained); !errors.Is(err, want) {
+			if err := coreOf(g).SetDrained(t.Context(), drained); !errors.Is(err, want) {
 				t.Fatalf("drain %s: %v, want %v", g.Name, err, want)
 			}
 		}
@@ -148,7 +148,7 @@ func TestDrainedGatewayIsTheLastResortUntilItIsToldOtherwise(t *testing.T) {
 		standby.Crash()
 		moved(t, w, prefix, owner.Name, time.Second)
 		time.Sleep(500 * time.Millisecond) // virtual
-		if got := owner.Mesh().Carrier(prefix); got != owner.Name {
+		if got := coreOf(owner).Carrier(prefix); got != owner.Name {
 			t.Errorf("it takes %s for the carrier", got)
 		}
 		w.StartAll()
@@ -166,15 +166,18 @@ func TestDrainRightAfterTheStandbyRestarted(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			w, owner, standby := pair(t, 20*time.Millisecond, 0)
 			defer w.Close()
-			if err := owner.Mesh().SetDrained(t.Context(), true); err != nil { // opens a connection to the standby
+			if err := coreOf(owner).SetDrained(t.Context(), true); err != nil { // opens a connection to the standby
 				t.Fatal(err)
 			}
 			standby.Crash()
 			w.StartAll()
 			time.Sleep(after) // virtual
-			if err := owner.Mesh().SetDrained(t.Context(), false); err != nil {
+			if err := coreOf(owner).SetDrained(t.Context(), false); err != nil {
 				t.Errorf("%v after the restart: %v", after, err)
 			}
 		})
 	}
 }
+
+// coreOf returns the running mesh of a gateway with all its methods.
+func coreOf(g *overlaytest.Gateway) *core.Mesh { return (*core.Mesh)(g.Mesh()) }

@@ -62,7 +62,7 @@ func newMesh(ctx context.Context, cfg Config) *Mesh {
 		activity: loop.NewActivity(),
 	}
 	m.trust = Trust{m}
-	m.settings.Store(new(m.cfg.Settings()))
+	m.settings.Store(new(SettingsOf(m.cfg)))
 	m.reconfiguring = make(chan struct{}, 1)
 	m.unrouted = leaves.NewUnrouted()
 	m.hostChanged = loop.NewTrigger()

@@ -24,8 +24,9 @@ type Settings struct {
 	Acknowledged []string
 }
 
-// Settings returns a copy of the fields of c that can change while the gateway runs.
-func (c Config) Settings() Settings {
+// SettingsOf returns a copy of the fields of c that can change while the gateway runs.
+// It is no method, because the methods of Config are part of the stable API.
+func SettingsOf(c Config) Settings {
 	return Settings{
 		Imports:      allImports(c.Accept, c.Imports),
 		ACL:          c.ACL,

@@ -19,7 +19,7 @@ func setShaping(t *testing.T, m *core.Mesh, shaping core.Shaping) error {
 
 func setAccept(t *testing.T, m *core.Mesh, accept []netip.Prefix) error {
 	s := m.Settings()
-	s.Imports = core.Config{Accept: accept}.Settings().Imports
+	s.Imports = core.SettingsOf(core.Config{Accept: accept}).Imports
 	return m.Reconfigure(t.Context(), s, core.Tunnels{})
 }
 

@@ -58,7 +58,7 @@ func TestGatewayIsImpairedOnlyByWhomItAllowsAndNotForEver(t *testing.T) {
 		if n := w.Gateway(0).Mesh().Status().Counters["impair.refused"]; n != 1 {
 			t.Errorf("%d refusals are counted", n)
 		}
-		if err := w.Gateway(1).Mesh().Reconfigure(t.Context(), core.Settings{}, core.Tunnels{}); err != nil {
+		if err := coreOf(w.Gateway(1)).Reconfigure(t.Context(), core.Settings{}, core.Tunnels{}); err != nil {
 			t.Fatal(err)
 		}
 		impaired(1, 0, 0)
@@ -128,10 +128,10 @@ func TestProbesAreSparedUnlessAsked(t *testing.T) {
 	t.Parallel()
 	withWANEmulation(t, func(t *testing.T, w *overlaytest.World, emulation *core.TestBed) {
 		const delay = 70 * time.Millisecond
-		ids, _ := w.Gateway(0).Mesh().Resolve("site1")
+		ids, _ := coreOf(w.Gateway(0)).Resolve("site1")
 		for control, want := range map[bool]time.Duration{false: 0, true: delay} {
 			mustImpair(t, emulation, core.ImpairRequest{For: time.Hour, Impairments: []core.Impairment{{To: "site1", Link: planet.Link{Delay: delay}, Control: control}}})
-			if got, err := w.Gateway(0).Mesh().Ping(t.Context(), ids[0]); err != nil || got.PathRTT != want {
+			if got, err := coreOf(w.Gateway(0)).Ping(t.Context(), ids[0]); err != nil || got.PathRTT != want {
 				t.Errorf("control %v: %+v, %v", control, got, err)
 			}
 			p, err := planet.Record(t.Context(), emulation.Measure, planet.Recording{For: time.Second, Gap: 100 * time.Millisecond})

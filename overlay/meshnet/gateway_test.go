@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 	"github.com/planetmesh/planetmesh/overlay/meshnet"
 )
 
@@ -67,7 +68,7 @@ func TestAnotherOrganisationCannotCaptureAName(t *testing.T) {
 func wantCaller(t *testing.T, at *meshnet.Gateway, addr string, want meshnet.Caller) {
 	t.Helper()
 	got, err := at.WhoIs(addr)
-	if ids, _ := at.Mesh().Resolve(want.Gateway); len(ids) == 1 {
+	if ids, _ := (*core.Mesh)(at.Mesh()).Resolve(want.Gateway); len(ids) == 1 {
 		want.ID = ids[0]
 	}
 	if got != want || errors.Is(err, overlay.ErrUnknownGateway) != (want == meshnet.Caller{}) {
@@ -98,7 +99,7 @@ func TestWhoIsNamesOnlyTheOwnerOfTheRoute(t *testing.T) {
 		}
 
 		// Granted but not announced.
-		check(lagos.Mesh().SetRoutes(t.Context(), []overlay.Route{{Prefix: netip.MustParsePrefix("10.1.2.0/24")}}))
+		check((*core.Mesh)(lagos.Mesh()).SetRoutes(t.Context(), []overlay.Route{{Prefix: netip.MustParsePrefix("10.1.2.0/24")}}))
 		time.Sleep(settle)
 		for _, at := range []*meshnet.Gateway{zurich, lagos} {
 			wantCaller(t, at, "10.1.2.3", host)

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 	"github.com/planetmesh/planetmesh/overlay/meshnet"
 )
 
@@ -109,7 +110,7 @@ func TestGatewayWithALANComesFirstInItsSite(t *testing.T) {
 func TestNameHasAllItsAddresses(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, mesh *testMesh) {
 		app, client := mesh.join("app", "10.3.0.1/32", "10.4.0.0/24"), mesh.join("client", "10.5.0.1/32")
-		check(app.Mesh().DNS().Publish(overlay.Names{Hosts: []overlay.HostName{
+		check((*core.Mesh)(app.Mesh()).DNS().Publish(overlay.Names{Hosts: []overlay.HostName{
 			{Name: "db", Addr: netip.MustParseAddr("10.4.0.9")}, {Name: "db", Addr: netip.MustParseAddr("10.3.0.1")},
 		}}))
 		time.Sleep(settle)

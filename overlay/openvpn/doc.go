@@ -20,6 +20,12 @@
 // the peer may come later, go away and come back. [Endpoint.Status] reports its state,
 // [Endpoint.Changes] wakes a watcher, [Endpoint.Close] ends it.
 //
+// # Stability
+//
+// The names that the examples use are promised, as those of package overlay are: [Open] with [Config], [Static] and [TLS],
+// [Listen] with [ServerConfig], [Pool] and [Event], and the constants, methods and fields in the examples. The other names serve
+// meshd, and can change in any release.
+//
 // # Terms
 //
 // The comments of this package use these terms:

@@ -36,6 +36,12 @@
 // ([NATOptions], [Network.NAT], [NAT.NAT]). In a world, [WorldOptions].Behind sets them for each
 // gateway.
 //
+// # Stability
+//
+// The names above are promised, as those of package overlay are. So are [Underlay], [Network.Partition], [Network.Heal],
+// [World.Gateway] with [Gateway.Mesh], [Gateway.SetClock] for clock skew, and [World.Lie] for malicious members, each with its
+// options. The other names serve this project's tests and simulator, and can change in any release.
+//
 // # Terms
 //
 //   - The view of a gateway is the records that it holds, and the routes that it derives from them.

@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/planetmesh/planetmesh/overlay"
 	"github.com/planetmesh/planetmesh/overlay/core"
 	"github.com/planetmesh/planetmesh/overlay/internal/diagnosis/simhook"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/engine"
@@ -45,7 +46,7 @@ type Gateway struct {
 }
 
 // Mesh returns the running mesh, nil if there is none.
-func (g *Gateway) Mesh() *core.Mesh { return g.mesh }
+func (g *Gateway) Mesh() *overlay.Mesh { return (*overlay.Mesh)(g.mesh) }
 
 // Host returns the gateway's host in the underlay.
 func (g *Gateway) Host() *Host { return g.host }

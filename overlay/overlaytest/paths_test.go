@@ -222,7 +222,7 @@ func TestRulesPinPathsInBothDirections(t *testing.T) {
 	t.Parallel()
 	inPathWorld(t, 3, func(t *testing.T, w *pathWorld) {
 		set := func(rules ...core.PathRule) {
-			if err := w.Gateway(1).Mesh().Reconfigure(t.Context(), core.Settings{Paths: rules}, core.Tunnels{}); err != nil {
+			if err := (*core.Mesh)(w.Gateway(1).Mesh()).Reconfigure(t.Context(), core.Settings{Paths: rules}, core.Tunnels{}); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -258,7 +258,7 @@ func TestRulesPinPathsInBothDirections(t *testing.T) {
 			t.Error("no warning about a rule that names no peer")
 		}
 		for _, bad := range [][]core.PathRule{{{}}, {{To: "a", Use: "tls"}}, {{To: "a", Via: "b"}}, {{To: "a"}, {To: "a"}}} {
-			if w.Gateway(1).Mesh().Reconfigure(t.Context(), core.Settings{Paths: bad}, core.Tunnels{}) == nil {
+			if (*core.Mesh)(w.Gateway(1).Mesh()).Reconfigure(t.Context(), core.Settings{Paths: bad}, core.Tunnels{}) == nil {
 				t.Errorf("%+v is accepted", bad)
 			}
 		}

@@ -74,6 +74,10 @@ var rules = []rule{
 		scope: []string{"overlay/meshnet/..."}, local: true, allow: []string{"overlay", "overlay/meshnet/..."},
 	},
 	{
+		name:  "package overlay only names what overlay/core implements",
+		scope: []string{"overlay"}, local: true, allow: []string{"overlay/core"},
+	},
+	{
 		name:  "openvpn uses sockets, TUN interfaces and the cipher only, nothing of the mesh",
 		scope: []string{"overlay/openvpn/..."}, except: testSupport, local: true,
 		allow: []string{

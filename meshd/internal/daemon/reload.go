@@ -100,7 +100,7 @@ func (g *gateway) reconfigure(ctx context.Context, loaded *conf.Config) error {
 		Apply:   func() error { return g.set.Attachments(ctx, want) },
 		Changed: !sameSources(old.conf, c),
 	}
-	if err := g.set.Mesh(ctx, c.Settings(), tunnels); err != nil {
+	if err := g.set.Mesh(ctx, core.SettingsOf(c.Config), tunnels); err != nil {
 		return err
 	}
 	// From here on, no step can refuse the reload.

@@ -19,7 +19,7 @@ func TestProxyReachesTheMeshAndNothingElse(t *testing.T) {
 		host := network.Host(overlaytest.Underlay(i))
 		g := must(meshnet.Start(t.Context(), meshnet.Config{Ticket: ticket, Overlay: core.Config{Store: store, ListenPacket: host.ListenPacket, LocalAddrs: host.Addrs}}))
 		t.Cleanup(func() { _ = g.Close() })
-		return g.Mesh()
+		return (*core.Mesh)(g.Mesh())
 	}
 	first := new(core.MemStore)
 	must(core.Init(first, core.InitRequest{Mesh: "test", Site: "office"}))
