@@ -95,8 +95,6 @@ func (a Attachment) model() site.Attachment {
 // but not the interfaces themselves.
 //
 // SetAttachments returns ErrUnsupported without DeviceTUN, and ErrClosed.
-//
-// Deprecated: Only meshd needs this method. It keeps working.
 func (m *Mesh) SetAttachments(list []Attachment) error {
 	if err := loop.Closed(m.stopped); err != nil {
 		return err
@@ -106,24 +104,18 @@ func (m *Mesh) SetAttachments(list []Attachment) error {
 
 // Unfiltered reports whether the ACL allows every connection between two attached peers, in both directions. The kernel
 // enforces the ACL, so only in that case may the program forward packets from one peer to the other past the kernel.
-//
-// Deprecated: Only meshd needs this method. It keeps working.
 func (m *Mesh) Unfiltered(a, b netip.Addr) bool { return m.reconciler.Unfiltered(a, b) }
 
 // AwaitCertificates reports whether the ACL has a rule for the certificate of an attached peer of this site (cert:SITE/NAME).
 // Such a rule matches the addresses in Attachment.Certificates. If there is such a rule, AwaitCertificates first waits
 // until the firewall has the addresses of the last SetAttachments. The caller must pass no packet of a peer with a new
 // address before that. The only error is that of ctx.
-//
-// Deprecated: Only meshd needs this method. It keeps working.
 func (m *Mesh) AwaitCertificates(ctx context.Context) (named bool, _ error) {
 	return m.reconciler.AwaitCertificates(ctx)
 }
 
 // TakesFrom reports whether a part of a network lies behind the attached prefix p. Such a network is not announced by
 // default. A single address within a larger network does not count, because the rest of the network stays where it is.
-//
-// Deprecated: Only meshd needs this function. It keeps working.
 func TakesFrom(p, network netip.Prefix) bool {
 	return p.Overlaps(network) && (!p.IsSingleIP() || p == network)
 }
@@ -134,8 +126,6 @@ func (c Config) behindAttachment(network netip.Prefix) bool {
 }
 
 // SetAttachedPrefixes replaces Config.AttachedPrefixes. It returns an error for a prefix with host bits, and ErrClosed.
-//
-// Deprecated: Only meshd needs this method. It keeps working.
 func (m *Mesh) SetAttachedPrefixes(prefixes []netip.Prefix) error {
 	if err := cmp.Or(loop.Closed(m.stopped), validateAttachedPrefixes(prefixes)); err != nil {
 		return err
@@ -147,14 +137,10 @@ func (m *Mesh) SetAttachedPrefixes(prefixes []netip.Prefix) error {
 // KnownPrefixes returns the prefixes that an attached peer must route to this gateway, ascending. These are the prefixes
 // that any site announces, even while its gateways do not answer, and the prefixes of the attached peers of any site.
 // The list omits the prefixes that this gateway refuses, and this gateway's own attached prefixes.
-//
-// Deprecated: Only meshd needs this method. It keeps working.
 func (m *Mesh) KnownPrefixes() []netip.Prefix { return m.reconciler.Known() }
 
 // AttachedElsewhere returns the prefixes of the peers that are attached to the other gateways of this site. The value is
 // true if the peer is connected to a gateway that answers.
-//
-// Deprecated: Only meshd needs this method. It keeps working.
 func (m *Mesh) AttachedElsewhere() map[netip.Prefix]bool {
 	out := make(map[netip.Prefix]bool)
 	for _, other := range m.reconciler.Site().Others {

@@ -32,8 +32,6 @@ type Import struct {
 // InitialGrants returns the granted prefixes that this gateway already had at its start. With Config.Strict, these are
 // the prefixes of its first start with Config.Strict. A strict gateway announces a later grant only if Config.Routes or
 // SetRoutes lists it, so that an issuer alone cannot make the gateway announce more.
-//
-// Deprecated: Only meshd needs this method. It keeps working.
 func (m *Mesh) InitialGrants() []netip.Prefix { return m.publisher.InitialGrants() }
 
 // allImports merges Config.Accept and Config.Imports into one filter.

@@ -14,8 +14,6 @@ import (
 //
 // Cleanup returns ErrNoState, ErrStateInUse, or os.ErrExist. os.ErrExist says that another process has the interface,
 // which Cleanup then leaves unchanged.
-//
-// Deprecated: Only meshd needs this function. It keeps working.
 func Cleanup(cfg Config) (err error) {
 	if err := cfg.Validate(); err != nil {
 		return err

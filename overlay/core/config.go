@@ -408,8 +408,6 @@ func (r Relaying) limits() *link.RelayLimits {
 
 // ParseHostPort splits a host name and its port, as in EndpointNames and SeedNames.
 // The error text is written to follow the input: "has no port".
-//
-// Deprecated: Only meshd needs this function. It keeps working.
 func ParseHostPort(text string) (host string, port uint16, err error) {
 	return discovery.ParseHostPort(text)
 }

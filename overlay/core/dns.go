@@ -41,8 +41,6 @@ type Names struct {
 }
 
 // CheckDomain says why a name cannot be a granted domain.
-//
-// Deprecated: Only meshd needs this function. It keeps working.
 func CheckDomain(name string) error { return names.CheckDomain(name) }
 
 // HostName is a name with one of its addresses. JSON-stable.

@@ -59,8 +59,6 @@ func (c Config) exitNodes() []string {
 // RestoreKillSwitch installs the nftables rules that keep the internet traffic of the LANs off the uplink, if the
 // last run of the gateway had Config.ExitNode, and reports whether that is so. Call it at boot, before the network is
 // up. Open updates the rules, and Mesh.Close and Cleanup remove them.
-//
-// Deprecated: Only meshd needs this function. It keeps working.
 func RestoreKillSwitch(store *DirStore) (bool, error) {
 	return router.RestoreKillSwitch(stateDir(store))
 }

@@ -89,8 +89,6 @@ func Join(ctx context.Context, store Store, ticket Ticket, opts JoinOptions) (Jo
 // Joined describes the gateway in a store, and reports whether that gateway has joined with this ticket and is not known
 // to be revoked. Joined changes nothing and takes no lock, so the gateway may be running. Call Joined before Join to make
 // a join with any ticket repeatable.
-//
-// Deprecated: Only meshd needs this function. It keeps working.
 func Joined(store Store, ticket Ticket) (JoinResult, bool) {
 	r, ok := enrol.Joined(store, ticket.parsed, time.Now)
 	return JoinResult(r), ok
@@ -98,8 +96,6 @@ func Joined(store Store, ticket Ticket) (JoinResult, bool) {
 
 // Existing describes the gateway in a store, however that gateway was made, and returns false for an empty store. The
 // gateway may be running. A store that cannot be read counts as empty.
-//
-// Deprecated: Only meshd needs this function. It keeps working.
 func Existing(store Store) (JoinResult, bool) {
 	r, ok := enrol.Existing(store)
 	return JoinResult(r), ok

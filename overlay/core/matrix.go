@@ -75,8 +75,6 @@ type HostMatrix struct {
 }
 
 // Matrix collects the measurements of every gateway. A gateway that does not answer within 2 s has a row of unknown cells.
-//
-// Deprecated: Only meshd needs this method. It keeps working.
 func (m *Mesh) Matrix(ctx context.Context) Matrix {
 	gateways, cells := m.measure.Matrix(ctx)
 	return Matrix{Version: StatusVersion, Gateways: matrixGateways(gateways), Cells: convert(cells, matrixRow)}
@@ -86,8 +84,6 @@ func (m *Mesh) Matrix(ctx context.Context) Matrix {
 // each gateway. The peer sends no probes for the row.
 //
 // Errors: ErrUnknownGateway, or why the peer did not answer within 2 s.
-//
-// Deprecated: Only meshd needs this method. It keeps working.
 func (m *Mesh) MatrixRow(ctx context.Context, peer GatewayID) (map[GatewayID]MatrixCell, error) {
 	cells, err := m.measure.Row(ctx, peer)
 	if err != nil {
@@ -101,8 +97,6 @@ func (m *Mesh) MatrixRow(ctx context.Context, peer GatewayID) (map[GatewayID]Mat
 }
 
 // MatrixHosts asks every gateway to ping hosts, at most 256. Gateways ping only hosts behind a gateway of the mesh.
-//
-// Deprecated: Only meshd needs this method. It keeps working.
 func (m *Mesh) MatrixHosts(ctx context.Context, hosts []netip.Addr) (HostMatrix, error) {
 	gateways, cells, err := m.measure.HostMatrix(ctx, hosts)
 	if err != nil {

@@ -155,8 +155,6 @@ func (m *Mesh) Close() error {
 // next run.
 //
 // A mesh that ends because of an error leaves the host in the same state. Without DeviceTUN, CloseToRestart is Close.
-//
-// Deprecated: Only meshd needs this method. It keeps working.
 func (m *Mesh) CloseToRestart() error {
 	m.willRestart.Store(true)
 	return m.Close()

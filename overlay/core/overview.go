@@ -24,15 +24,11 @@ type GatewayFindings struct {
 
 // AllFindings asks every permanent member of this organisation for its findings, by site and name. The result includes
 // this gateway.
-//
-// Deprecated: Only meshd needs this method. It keeps working.
 func (m *Mesh) AllFindings(ctx context.Context) []GatewayFindings {
 	return convert(m.overview.All(ctx), m.publicFindings)
 }
 
 // PeerFindings is AllFindings for up to 64 peers with PeerStatus.HasWarnings. It reuses answers for 15 s.
-//
-// Deprecated: Only meshd needs this method. It keeps working.
 func (m *Mesh) PeerFindings(ctx context.Context) []GatewayFindings {
 	return convert(m.overview.Warned(ctx), m.publicFindings)
 }
@@ -40,8 +36,6 @@ func (m *Mesh) PeerFindings(ctx context.Context) []GatewayFindings {
 // ShareFindings sets the function that supplies this gateway's findings to the other members of its organisation, in place
 // of Status.Findings. From then on the mesh calls source every few seconds, and tells its peers whether there are
 // warnings (PeerStatus.HasWarnings). source must not call AllFindings. An ephemeral member shares nothing.
-//
-// Deprecated: Only meshd needs this method. It keeps working.
 func (m *Mesh) ShareFindings(source func() []Finding) {
 	if m.self.Certificate().Ephemeral {
 		return

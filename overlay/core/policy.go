@@ -115,8 +115,6 @@ func (t *Trust) PolicyHits() ([]RuleHits, error) {
 }
 
 // CheckACL returns the first syntax error in rules for Config.ACL.
-//
-// Deprecated: Only meshd needs this function. It keeps working.
 func CheckACL(rules []string) error {
 	_, err := policy.ParseLocal("", rules)
 	return err
@@ -173,8 +171,6 @@ func (t *Trust) TryPolicy(file, text string, f Flow) (Verdict, error) {
 // PolicyBoundaries returns the addresses at which the verdict of an ACL may change. For each prefix in routes or in a
 // rule, these are the first address of the prefix and the first address after the prefix. A text with syntax errors
 // contributes no addresses.
-//
-// Deprecated: Only meshd needs this function. It keeps working.
 func PolicyBoundaries(text string, routes ...netip.Prefix) (boundaries []netip.Addr) {
 	rules, _ := policy.Parse("", text) // CheckPolicy and TryPolicy report the syntax errors
 	prefixes := slices.Clone(routes)

@@ -16,8 +16,6 @@ import (
 //
 // stop ends the proxy and resets its connections; so does Close. Only one proxy can run at a time. ProxyLAN needs
 // DeviceNetstack, and otherwise returns ErrUnsupported.
-//
-// Deprecated: Only meshd needs this method. It keeps working.
 func (m *Mesh) ProxyLAN(prefixes []netip.Prefix, dial func(ctx context.Context, network, address string) (net.Conn, error)) (stop func(), err error) {
 	stack, err := m.stack()
 	if err != nil {

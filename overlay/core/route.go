@@ -38,8 +38,6 @@ func (m *Mesh) SetRoutes(_ context.Context, routes []Route) error {
 // Carrier returns the name of the active gateway for a prefix that this gateway announces, and "" for other prefixes.
 // The active gateway is the best live gateway of this site, as the other sites choose it. This gateway does not count as
 // active while no gateway of another site answers here, nor for some seconds after a start that follows a crash.
-//
-// Deprecated: Only meshd needs this method. It keeps working.
 func (m *Mesh) Carrier(prefix netip.Prefix) string { return m.site.Active(prefix) }
 
 // SetDrained with true moves the traffic for all prefixes of this gateway to the other gateways of its site, as before
@@ -99,8 +97,6 @@ type LANRoute struct {
 // CheckLANRoutes returns, joined, every reason why this host cannot have the routes now. Examples are a next hop outside
 // the host's networks, and a prefix that the host has itself or routes elsewhere. CheckLANRoutes changes nothing.
 // It returns ErrUnsupported if there are routes and the device is not DeviceTUN, and ErrClosed.
-//
-// Deprecated: Only meshd needs this method. It keeps working.
 func (m *Mesh) CheckLANRoutes(routes []LANRoute) error {
 	if err := loop.Closed(m.stopped); err != nil {
 		return err
@@ -115,8 +111,6 @@ func (m *Mesh) CheckLANRoutes(routes []LANRoute) error {
 // host refuses shows as a warning in Status. Close removes the routes.
 //
 // SetLANRoutes returns ErrUnsupported if there are routes and the device is not DeviceTUN, and ErrClosed.
-//
-// Deprecated: Only meshd needs this method. It keeps working.
 func (m *Mesh) SetLANRoutes(routes []LANRoute) error {
 	if err := loop.Closed(m.stopped); err != nil {
 		return err
@@ -125,8 +119,6 @@ func (m *Mesh) SetLANRoutes(routes []LANRoute) error {
 }
 
 // LANRoutes returns the routes through hosts of the LANs.
-//
-// Deprecated: Only meshd needs this method. It keeps working.
 func (m *Mesh) LANRoutes() []LANRoute {
 	return convert(m.reconciler.LANRoutes(), func(r hostnet.LANRoute) LANRoute { return LANRoute(r) })
 }

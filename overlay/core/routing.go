@@ -37,6 +37,4 @@ func (c Config) checkRouting() error {
 
 // DescribeHost lists the network configuration of this Linux host for a bug report, under the keys addresses, routes,
 // rules and rules6. It needs no mesh, and the form of the text may change. After an error, some parts are empty.
-//
-// Deprecated: Only meshd needs this function. It keeps working.
 func DescribeHost() (map[string]string, error) { return hostnet.Describe() }

@@ -69,8 +69,6 @@ type ReadFunc = func(bufs [][]byte, sizes []int, offset int) (n int, err error)
 // Shape puts the packets of another tunnel on the same uplink under Shaping.Upload. The returned function yields the
 // packets of read after they have passed the gateway's flow queues, and only one goroutine may call it. The tunnel gets
 // the share of one peer. Close the tunnel before the Mesh.
-//
-// Deprecated: Only meshd needs this method. It keeps working.
 func (m *Mesh) Shape(read ReadFunc) ReadFunc { return m.egress.Shape(read) }
 
 // QueueStatus describes the send queue for one peer, or all of them together.

@@ -30,8 +30,6 @@ import (
 //
 // If no process takes the files, the host is as after a crash, and the next Open or Cleanup restores the host. Without
 // DeviceTUN, or if the mesh has ended already, CloseForTakeover returns no files. The files are valid even with an error.
-//
-// Deprecated: Only meshd needs this method. It keeps working.
 func (m *Mesh) CloseForTakeover() (map[string]*os.File, error) {
 	m.hasSuccessor.Store(m.fds != nil) // only a gateway with a TUN device has descriptors to pass on
 	err := m.CloseToRestart()
