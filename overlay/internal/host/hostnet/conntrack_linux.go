@@ -52,19 +52,36 @@ func (Conntrack) Revise(to []netip.Prefix, decide func(Connection) Revision) (in
 // request is a ctnetlink request that changes or deletes one entry.
 type request struct {
 	operation  int
-	attributes []byte // changeEntries adds the attributes that identify the entry
+	attributes []byte // addressedTo adds the attributes that identify the entry
+}
+
+// entryRequest is a request whose attributes identify its entry.
+type entryRequest struct {
+	request
+	family uint8
+}
+
+// addressedTo returns the request for an entry. listed are the attributes with which the kernel has listed that entry.
+func (r request) addressedTo(e flowEntry, listed []byte) entryRequest {
+	r.attributes = slices.Concat(entryName(listed), r.attributes)
+	return entryRequest{r, e.original.family()}
+}
+
+// send reports whether the request has changed its entry. An entry that has ended by itself is no error.
+func (r entryRequest) send() (changed bool, _ error) {
+	err := conntrack(r.family, r.operation, unix.NLM_F_ACK, r.attributes, nil)
+	if errors.Is(err, unix.ENOENT) {
+		return false, nil
+	}
+	return err == nil, err
 }
 
 // changeEntries sends the request that decide returns for each entry of a family, and returns how many entries it has changed.
 // It collects at most maxRequests from one listing, sends them, and lists the table again if entries were left over.
 // decide must therefore return false for an entry that it has changed before.
 func changeEntries(family uint8, decide func(flowEntry) (_ request, send bool)) (changed int, _ error) {
-	type addressed struct {
-		request
-		family uint8
-	}
 	for {
-		var requests []addressed
+		var requests []entryRequest
 		more := false
 		err := listEntries(family, func(e flowEntry, m []byte) {
 			r, send := decide(e)
@@ -75,19 +92,19 @@ func changeEntries(family uint8, decide func(flowEntry) (_ request, send bool)) 
 				more = true
 				return
 			}
-			r.attributes = slices.Concat(entryName(m), r.attributes)
-			requests = append(requests, addressed{r, e.original.family()})
+			requests = append(requests, r.addressedTo(e, m))
 		})
 		if err != nil {
 			return changed, err
 		}
 		before := changed
 		for _, r := range requests {
-			switch err := conntrack(r.family, r.operation, unix.NLM_F_ACK, r.attributes, nil); {
-			case err == nil:
-				changed++
-			case !errors.Is(err, unix.ENOENT): // ENOENT means that the entry has ended by itself
+			ok, err := r.send()
+			if err != nil {
 				return changed, err
+			}
+			if ok {
+				changed++
 			}
 		}
 		if !more || changed == before { // without progress, another listing could repeat forever

@@ -3,7 +3,6 @@ package hostnet
 import (
 	"errors"
 	"fmt"
-	"slices"
 
 	"github.com/vishvananda/netlink/nl"
 	"golang.org/x/sys/unix"
@@ -93,28 +92,24 @@ func (known relatedEntries) firstConnection(key flowKey) Connection {
 	return e.connection()
 }
 
-// markExpected stores the verdict for its parent in each expected entry. It goes on after errors.
+// markExpected stores the verdict for its parent in each expected entry. Unlike changeEntries, it goes on after
+// errors, because one refusal must not leave the other connections of a denied parent open.
 func markExpected(verdictOf func(parent flowKey) Verdict) error {
-	type change struct {
-		family     uint8
-		attributes []byte
-	}
-	var changes []change
+	var requests []entryRequest
 	err := listEntries(unix.AF_UNSPEC, func(e flowEntry, m []byte) {
 		if !e.hasParent() {
 			return
 		}
 		for _, attributes := range encodeParentVerdict(e, verdictOf(e.parent)) {
-			changes = append(changes, change{e.original.family(), slices.Concat(entryName(m), attributes)})
+			requests = append(requests, request{nl.IPCTNL_MSG_CT_NEW, attributes}.addressedTo(e, m))
 		}
 	})
-	for _, c := range changes {
-		changeErr := conntrack(c.family, nl.IPCTNL_MSG_CT_NEW, unix.NLM_F_ACK, c.attributes, nil)
-		hasEnded := errors.Is(changeErr, unix.ENOENT)
+	for _, r := range requests {
+		_, changeErr := r.send()
 		// The mark is enough in these two cases (ctnetlink_attach_labels in net/netfilter/nf_conntrack_netlink.c).
 		entryLacksLabels := errors.Is(changeErr, unix.ENOSPC)
 		kernelLacksLabels := errors.Is(changeErr, unix.EOPNOTSUPP)
-		if !hasEnded && !entryLacksLabels && !kernelLacksLabels {
+		if !entryLacksLabels && !kernelLacksLabels {
 			err = errors.Join(err, changeErr)
 		}
 	}
