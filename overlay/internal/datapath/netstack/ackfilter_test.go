@@ -6,12 +6,14 @@ import (
 	"testing"
 
 	"gvisor.dev/gvisor/pkg/tcpip/header"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/host/tcpreset"
 )
 
 // filtersACK gives the filter a segment with the fields of ack, further flags and data.
 func filtersACK(f *ackFilter, ack selectiveACK, flags header.TCPFlags, data string) bool {
 	from := netip.AddrPortFrom(netip.MustParseAddr("10.0.0.1"), ack.sourcePort)
-	packet := tcpPacket(from, netip.MustParseAddrPort("10.0.0.2:80"), header.TCPFlagAck|flags)
+	packet := tcpreset.Segment(from, netip.MustParseAddrPort("10.0.0.2:80"), header.TCPFlagAck|flags, 0)
 	options := make([]byte, 12)
 	header.EncodeSACKBlocks([]header.SACKBlock{ack.block}, options)
 	packet = append(packet, options...)
@@ -73,7 +75,7 @@ func TestACKFilterPassesEveryOtherChange(t *testing.T) {
 
 // The filter passes the first packet of a connection, and its repetition.
 func FuzzACKFilter(f *testing.F) {
-	f.Add(tcpPacket(netip.MustParseAddrPort("10.0.0.1:1"), netip.MustParseAddrPort("10.0.0.2:80"), header.TCPFlagAck))
+	f.Add(tcpreset.Segment(netip.MustParseAddrPort("10.0.0.1:1"), netip.MustParseAddrPort("10.0.0.2:80"), header.TCPFlagAck, 0))
 	f.Fuzz(func(t *testing.T, packet []byte) {
 		var filter ackFilter
 		flow, _, _ := dissect(packet)

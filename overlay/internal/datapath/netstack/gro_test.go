@@ -8,13 +8,15 @@ import (
 	"testing"
 
 	"gvisor.dev/gvisor/pkg/tcpip/header"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/host/tcpreset"
 )
 
 // newSegments returns n consecutive segments of 100 bytes, and their payload.
 func newSegments(host string, n int) (packets [][]byte, payload []byte) {
 	addr := netip.MustParseAddr(host)
 	for i := range n {
-		b := tcpPacket(netip.AddrPortFrom(addr, 1), netip.AddrPortFrom(addr.Next(), 2), header.TCPFlagAck)
+		b := tcpreset.Segment(netip.AddrPortFrom(addr, 1), netip.AddrPortFrom(addr.Next(), 2), header.TCPFlagAck, 0)
 		network, data := len(b)-header.TCPMinimumSize, bytes.Repeat([]byte{byte(i)}, 100)
 		header.TCP(b[network:]).SetSequenceNumber(uint32(100*i) - 150) // wraps
 		b = append(b, data...)

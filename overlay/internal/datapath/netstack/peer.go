@@ -12,6 +12,8 @@ import (
 	"gvisor.dev/gvisor/pkg/tcpip/stack"
 	"gvisor.dev/gvisor/pkg/tcpip/transport/tcp"
 	"gvisor.dev/gvisor/pkg/waiter"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/host/tcpreset"
 )
 
 // When a peer restarts, dies or leaves the mesh, no FIN or reset arrives, and a TCP connection to that peer would hang
@@ -94,8 +96,8 @@ func (s *Stack) probe(list []connection, pause time.Duration) {
 	for _, c := range list {
 		switch c.ep.EndpointState() {
 		case tcp.StateEstablished, tcp.StateFinWait1, tcp.StateFinWait2, tcp.StateCloseWait, tcp.StateClosing, tcp.StateLastAck:
-			syn := tcpPacket(c.remote, c.local, header.TCPFlagSyn|header.TCPFlagAck)
-			s.inject(buffer.MakeWithData(syn), c.local.Addr().Is4(), true) // true: gVisor skips the missing checksum
+			syn := tcpreset.Segment(c.remote, c.local, header.TCPFlagSyn|header.TCPFlagAck, 0)
+			s.inject(buffer.MakeWithData(syn), c.local.Addr().Is4(), true) // true: gVisor need not verify the checksum
 			open = append(open, c)
 		default: // The connection is not established yet, or has ended.
 		}
@@ -155,25 +157,4 @@ func (c connection) reset() {
 	if c.conn == nil || c.conn.closedError() != nil {
 		c.ep.Abort()
 	}
-}
-
-// tcpPacket returns an IP packet with a TCP segment that has flags and nothing else. The TCP checksum is not set.
-func tcpPacket(from, to netip.AddrPort, flags header.TCPFlags) []byte {
-	segment := make(header.TCP, header.TCPMinimumSize)
-	segment.Encode(&header.TCPFields{SrcPort: from.Port(), DstPort: to.Port(), DataOffset: header.TCPMinimumSize, Flags: flags})
-	if to.Addr().Is4() {
-		ip := make(header.IPv4, header.IPv4MinimumSize)
-		ip.Encode(&header.IPv4Fields{
-			TotalLength: header.IPv4MinimumSize + header.TCPMinimumSize, TTL: 1, Protocol: uint8(header.TCPProtocolNumber),
-			SrcAddr: stackAddr(from.Addr()), DstAddr: stackAddr(to.Addr()),
-		})
-		ip.SetChecksum(^ip.CalculateChecksum())
-		return append(ip, segment...)
-	}
-	ip := make(header.IPv6, header.IPv6MinimumSize)
-	ip.Encode(&header.IPv6Fields{
-		PayloadLength: header.TCPMinimumSize, HopLimit: 1, TransportProtocol: header.TCPProtocolNumber,
-		SrcAddr: stackAddr(from.Addr()), DstAddr: stackAddr(to.Addr()),
-	})
-	return append(ip, segment...)
 }

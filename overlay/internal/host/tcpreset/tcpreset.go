@@ -43,19 +43,24 @@ func (c Connection) challenge() []byte {
 
 // segment returns an IP packet from the remote end.
 func (c Connection) segment(flags header.TCPFlags, sequence uint32) []byte {
+	return Segment(c.Outer.Remote, c.Outer.Local, flags, sequence)
+}
+
+// Segment returns an IP packet with a TCP segment that has no options and no data.
+func Segment(source, destination netip.AddrPort, flags header.TCPFlags, sequence uint32) []byte {
 	const hopLimit = 64
-	from := tcpip.AddrFromSlice(c.Outer.Remote.Addr().AsSlice())
-	to := tcpip.AddrFromSlice(c.Outer.Local.Addr().AsSlice())
+	from := tcpip.AddrFromSlice(source.Addr().AsSlice())
+	to := tcpip.AddrFromSlice(destination.Addr().AsSlice())
 	tcp := make(header.TCP, header.TCPMinimumSize)
 	tcp.Encode(&header.TCPFields{
-		SrcPort:    c.Outer.Remote.Port(),
-		DstPort:    c.Outer.Local.Port(),
+		SrcPort:    source.Port(),
+		DstPort:    destination.Port(),
 		SeqNum:     sequence,
 		DataOffset: header.TCPMinimumSize,
 		Flags:      flags,
 	})
 	tcp.SetChecksum(^checksum.Checksum(tcp, header.PseudoHeaderChecksum(header.TCPProtocolNumber, from, to, header.TCPMinimumSize)))
-	if c.Outer.Local.Addr().Is6() {
+	if destination.Addr().Is6() {
 		ip := make(header.IPv6, header.IPv6MinimumSize)
 		ip.Encode(&header.IPv6Fields{
 			PayloadLength:     header.TCPMinimumSize,
