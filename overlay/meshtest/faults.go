@@ -67,7 +67,7 @@ type injection struct {
 // of the test. If restart is not nil, they hit all members, and restart is called after each start of a member.
 func (p *Planet) InjectFaults(d time.Duration, restart func(member string)) {
 	p.t.Helper()
-	running := slices.DeleteFunc(slices.Clone(p.machines), func(m *machine) bool { return !m.running })
+	running := slices.DeleteFunc(slices.Clone(p.machines), func(m *machine) bool { return !m.run.running })
 	crashable := slices.DeleteFunc(slices.Clone(running), func(m *machine) bool { return restart == nil && len(m.programs) == 0 })
 	impossible := func(k faultKind) bool {
 		if k == partition {
@@ -227,7 +227,7 @@ func (in *injection) crashAtNextSync(m *machine) {
 
 // crash crashes a member, or completes its crash in Disk.Sync. It does nothing if waitUntil has completed that crash already.
 func (in *injection) crash(m *machine) {
-	if !m.running {
+	if !m.run.running {
 		return
 	}
 	if m.run.disk.hasCrashed() {

@@ -53,13 +53,9 @@ type machine struct {
 	store      *overlay.MemStore
 	programs   []Program
 	run        *run // the current run, or the last run if the member is not running
-	running    bool
 	// debounce is the gateway's pause before it applies changed peers and routes. It differs between members, so that
 	// their WireGuard handshakes never cross.
 	debounce time.Duration
-
-	id     overlay.GatewayID
-	inside simhook.Inside // the internals of the gateway; nil unless the member is running
 
 	seed   uint64     // for the generators that shuffle makes
 	mu     sync.Mutex // guards random
@@ -68,6 +64,7 @@ type machine struct {
 
 // run is the life of a member from one start to the next crash or stop.
 type run struct {
+	running  bool
 	gateway  *meshnet.Gateway
 	disk     *Disk
 	inside   simhook.Inside
@@ -101,7 +98,7 @@ func (p *Planet) Go(name string, program Program) {
 	p.t.Helper()
 	for _, m := range p.named(name) {
 		m.programs = append(m.programs, program)
-		if m.running {
+		if m.run.running {
 			m.run.launch(program)
 		}
 	}
@@ -117,7 +114,7 @@ func (p *Planet) Gateway(member string) *meshnet.Gateway {
 // inState returns the members of a name whose state equals running. It ends the test if there is no such member.
 func (p *Planet) inState(name string, running bool) []*machine {
 	p.t.Helper()
-	found := slices.DeleteFunc(p.named(name), func(m *machine) bool { return m.running != running })
+	found := slices.DeleteFunc(p.named(name), func(m *machine) bool { return m.run.running != running })
 	switch {
 	case len(found) > 0: // no failure
 	case running:
@@ -134,7 +131,7 @@ func (p *Planet) Stop(name string) (err error) {
 	p.t.Helper()
 	for _, m := range p.inState(name, true) {
 		err = errors.Join(err, p.stop(m))
-		p.setRunning(m, false)
+		p.setRun(m, m.run, false)
 	}
 	return err
 }
@@ -164,7 +161,7 @@ func (p *Planet) crash(m *machine) {
 	ended, cancel := context.WithCancel(context.Background())
 	cancel()
 	p.running.Go(func() { _ = r.gateway.Shutdown(ended) }) // does not wait, because written data cannot be delivered
-	p.setRunning(m, false)
+	p.setRun(m, m.run, false)
 }
 
 // kill makes the sockets and the disk of a run fail, and cancels its programs, so that the programs have no further effect.
@@ -245,8 +242,7 @@ func (p *Planet) start(m *machine, ticket string) {
 			p.call(ctx, program, &Member{Name: m.name, Site: m.site, Gateway: g, Disk: r.disk})
 		}()
 	}
-	m.run = r
-	p.setRunning(m, true)
+	p.setRun(m, r, true)
 	for _, program := range m.programs {
 		r.launch(program)
 	}
@@ -286,15 +282,11 @@ func reportsStop(err error) bool {
 	return slices.ContainsFunc(expected, func(target error) bool { return errors.Is(err, target) })
 }
 
-// setRunning records that a member has started or ended, and makes the other members notice the change.
-func (p *Planet) setRunning(m *machine, running bool) {
-	m.running = running
+// setRun records that a run of a member has started or ended, and makes the other members notice the change.
+func (p *Planet) setRun(m *machine, r *run, running bool) {
 	p.mu.Lock()
-	m.id = m.run.inside.ID()
-	m.inside = nil
-	if running {
-		m.inside = m.run.inside
-	}
+	m.run = r
+	r.running = running
 	p.mu.Unlock()
 	p.reprobeChanged()
 }
@@ -318,7 +310,7 @@ func (p *Planet) awaitReturn(m *machine) bool {
 
 // shutDown ends a member with the test.
 func (p *Planet) shutDown(m *machine) {
-	if !m.running {
+	if !m.run.running {
 		p.awaitReturn(m)
 		return
 	}

@@ -29,7 +29,7 @@ type Planet struct {
 	random   *rand.Rand              // chooses the faults of InjectFaults
 	running  sync.WaitGroup          // the replay of the file, and gateways that are closing
 
-	mu        sync.Mutex           // guards all below and machine.inside, which the replay of the file uses too
+	mu        sync.Mutex           // guards all below, machine.run and run.running, which the replay of the file uses too
 	links     planet.Table         // the links that are in effect
 	connected map[[2]*machine]bool // whether probes passed between two members at the last change
 }
@@ -282,14 +282,14 @@ func (p *Planet) reprobeChanged() {
 	// passes reports whether a probe gets through: the sender runs, the link has no outage, and no partition is between them.
 	passes := func(from, to *machine) bool {
 		outage := p.links[planet.Pair{From: from.site, To: to.site}].Loss >= 1
-		return from.inside != nil && !outage && p.network.Connected(from.host.Addr(), to.host.Addr())
+		return from.run.running && !outage && p.network.Connected(from.host.Addr(), to.host.Addr())
 	}
 	for _, a := range p.machines {
 		for _, b := range p.machines {
 			pair := [2]*machine{a, b}
 			connected := passes(a, b) && passes(b, a)
-			if connected != p.connected[pair] && a.inside != nil {
-				a.inside.ProbeAfresh(b.id)
+			if connected != p.connected[pair] && a.run.running {
+				a.run.inside.ProbeAfresh(b.run.inside.ID())
 			}
 			p.connected[pair] = connected
 		}
