@@ -61,13 +61,15 @@ func (e *Entry) deriveTransport() {
 			e.Warn(r.line, "the address, if it does not change", "the name %s is looked up at a restart only", imported.Quote(r.value))
 		}
 	}
+	routerWaits := protocol == "udp" && len(e.remotes) == 0
+	gatewayCannotStart := host.value == "" || e.unbound.line > 0 // the router's address or its port is unknown
 	switch {
 	case protocol == "tcp-client": // the gateway listens, and does not need the router's address
 		if len(e.remotes) == 0 {
 			e.Refuse(e.protocol.line, "remote-host with the gateway's address on the router",
 				"the router connects to the gateway, and nothing here says where to")
 		}
-	case protocol == "udp" && len(e.remotes) == 0 && (host.value == "" || e.unbound.line > 0):
+	case routerWaits && gatewayCannotStart:
 		e.Refuse(0, "remote-host with the gateway's address on the router, or --router ADDRESS here",
 			"without remote-host the router waits for the gateway, and nothing here says where the router is: neither end would start the tunnel")
 	case protocol == "udp" && e.unbound.line > 0:
@@ -88,11 +90,13 @@ func (e *Entry) deriveTransport() {
 // the gateway had better learn the address from the packets.
 func (e *Entry) routerHost() given[string] {
 	addr, err := netip.ParseAddr(e.localHost.value)
+	onlyLocal := err == nil && (addr.IsUnspecified() || addr.IsLoopback())
+	maySendThroughNAT := err == nil && addr.IsPrivate() && len(e.remotes) > 0
 	switch {
 	case e.localHost.line == 0: // the router has no option "local"
-	case err == nil && (addr.IsUnspecified() || addr.IsLoopback()): // the gateway cannot send to such an address
+	case onlyLocal: // the gateway cannot send to such an address
 		e.Pass(e.localHost.line, "the router's own address")
-	case err == nil && addr.IsPrivate() && len(e.remotes) > 0:
+	case maySendThroughNAT:
 		e.Warn(e.localHost.line, "--router with its outer address, if only that one may connect",
 			"the router's own address %v is private, and behind NAT the gateway sees another one; it learns it from the first packet", addr)
 	default:
@@ -316,26 +320,30 @@ func (e *Entry) deriveCiphers() {
 	line := e.routerCipher.line // 0 if the router sets no cipher
 	version := e.router.OpenVPN
 	static := e.mode == conf.ModeStatic
+	defaultsToBlowfish := static || version == serverconf.V24 || version == serverconf.V25
+	isAEAD := IsGCM(e.cipher) || e.cipher == openvpn.CipherChaCha20Poly1305
+	negotiatesDefaults := !static && version >= serverconf.V26 && e.offeredCiphers.line == 0
 	switch {
 	case line == 0 && static && version == serverconf.V27:
 		e.Refuse(0, "encryption cipher aes256 on the router", "%s does not start a static key without a cipher", e.router.System)
-	case line == 0 && (static || version == serverconf.V24 || version == serverconf.V25):
+	case line == 0 && defaultsToBlowfish:
 		e.cipher = openvpn.CipherBlowfishCBC
 		e.Warn(0, "a cipher on both ends, such as AES-256-CBC (aes256)", "without a cipher it is BF-CBC, which is breakable after some gigabytes")
 	case line == 0 && version == 0: // the version is unknown
 		e.Warn(0, "a cipher on both ends, such as AES-256-CBC",
 			"has no cipher: openvpn 2.6 and later negotiates one, an older one has BF-CBC and is not understood")
 	case line == 0: // the two ends negotiate the cipher
-	case static && (IsGCM(e.cipher) || e.cipher == openvpn.CipherChaCha20Poly1305):
+	case static && isAEAD:
 		e.Refuse(line, "AES-256-CBC (aes256)", "cipher %s does not work with a static key", e.cipher)
 	case e.cipher == openvpn.CipherNone:
 		e.Warn(line, "AES-256-CBC (aes256) on both ends", "cipher none sends everything in clear")
 	case e.cipher == openvpn.CipherBlowfishCBC, e.cipher == openvpn.CipherTripleDESCBC:
 		e.Warn(line, "AES-256-CBC (aes256) on both ends", "cipher %s is breakable after some gigabytes", e.cipher)
-	case !static && version >= serverconf.V26 && !IsGCM(e.cipher) && e.offeredCiphers.line == 0:
+	case negotiatesDefaults && !IsGCM(e.cipher):
 		e.Warn(line, "", "with tls this version negotiates: the data goes with AES-256-GCM, and %s is for old peers", e.cipher)
 	}
-	if e.keySize.line > 0 && (e.cipher != openvpn.CipherBlowfishCBC || e.keySize.value != 128) {
+	isBlowfish128 := e.cipher == openvpn.CipherBlowfishCBC && e.keySize.value == 128
+	if e.keySize.line > 0 && !isBlowfish128 {
 		e.Refuse(e.keySize.line, "AES-256-CBC without keysize", "the gateway has every cipher with one size of keys, Blowfish with 128 bits")
 	}
 	if e.offeredCiphers.line == 0 || static {

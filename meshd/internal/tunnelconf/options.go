@@ -152,22 +152,25 @@ func (e *Entry) Report(s Option, refuse, warn, fix string) {
 
 // Apply records one option of the router, or adds a message that says why the option is not imported.
 func (e *Entry) Apply(s Option) {
-	if s.Name == "setenv" && len(s.Args) > 1 && s.Args[0] == "opt" { // "setenv opt NAME" means NAME if OpenVPN knows that option
+	isOptional := s.Name == "setenv" && len(s.Args) > 1 && s.Args[0] == "opt"
+	if isOptional { // "setenv opt NAME" means NAME if OpenVPN knows that option
 		s.Name, s.Args = s.Args[1], s.Args[2:]
 	}
 	rule := optionRules()[s.Name]
+	isBlock := s.Inline != ""
+	takesFile := slices.Contains(inlineOptions, s.Name)
 	switch {
 	case rule == nil:
 		e.Refuse(s.Line, "compare with the manual of openvpn; remove it if the tunnel works without it",
 			"%s: openvpn 2.3 to 2.7 has no option %s", s.Source, imported.Quote(s.Name))
-	case rule.take != nil && s.Inline != "" && !slices.Contains(inlineOptions, s.Name):
-		e.Refuse(s.Line, "write the option as one line", "%s cannot be a block, because that option takes no file", imported.Quote(s.Name))
-	case rule.take != nil && s.Inline == "" && (len(s.Args) < rule.least || len(s.Args) > rule.most):
-		e.Refuse(s.Line, e.router.CopyFix, "%s has %d values after it; %s", s.Source, len(s.Args), wantsCount(rule))
-	case rule.take != nil:
-		rule.take(e, s)
-	default:
+	case rule.take == nil:
 		e.Report(s, rule.refuse, rule.warn, rule.fix)
+	case isBlock && !takesFile:
+		e.Refuse(s.Line, "write the option as one line", "%s cannot be a block, because that option takes no file", imported.Quote(s.Name))
+	case !isBlock && (len(s.Args) < rule.least || len(s.Args) > rule.most):
+		e.Refuse(s.Line, e.router.CopyFix, "%s has %d values after it; %s", s.Source, len(s.Args), wantsCount(rule))
+	default:
+		rule.take(e, s)
 	}
 }
 
