@@ -104,7 +104,9 @@ func (m *Mesh) TraceFlow(ctx context.Context, req TraceRequest) (Diagnosis, erro
 				Skipped:  []string{"the flow, because " + host + " is not resolved"},
 			}, nil
 		}
-		addrs, err := m.resolve(ctx, query{host: host, dialTimeouts: true, includeUnreachable: true})
+		q := dialQuery(host)
+		q.includeUnreachable = true
+		addrs, err := m.resolve(ctx, q)
 		if err != nil {
 			return Diagnosis{}, err
 		}

@@ -55,14 +55,13 @@ func (m *Mesh) DialContext(ctx context.Context, network, address string) (net.Co
 	if err != nil || host == "" {
 		return stack.DialContext(ctx, network, address) // the stack reports what is wrong with the address
 	}
-	q := query{host: host, network: network, dialTimeouts: true, randomOrder: true}
-	began := time.Now()
+	q := dialQuery(host).shuffled(network)
 	addrs, err := m.resolve(ctx, q)
 	if err != nil {
 		return nil, &net.OpError{Op: "dial", Net: network, Err: err}
 	}
 	if m.hooks.Resolved != nil {
-		m.hooks.Resolved(time.Since(began), dialTimeout)
+		m.hooks.Resolved(time.Since(q.began), dialTimeout)
 	}
 	dial := func(ctx context.Context, to netip.Addr) (net.Conn, error) {
 		return m.dialAddr(ctx, stack, network, host, to, port)
@@ -81,6 +80,7 @@ func (m *Mesh) DialContext(ctx context.Context, network, address string) (net.Co
 	// If these members fail too, the caller gets the error of the first attempt.
 	q.tried = addrs
 	for len(q.tried) < maxTried {
+		q.began = time.Now() // each further lookup has its own timeout
 		further, _ := m.resolve(ctx, q)
 		if len(further) == 0 || ctx.Err() != nil {
 			break

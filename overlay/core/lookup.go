@@ -44,7 +44,7 @@ const (
 //
 // The error is an *UnreachableError or ErrClosed.
 func (m *Mesh) Lookup(ctx context.Context, host string) (netip.Addr, error) {
-	addrs, err := m.resolve(ctx, query{host: host, dialTimeouts: true})
+	addrs, err := m.resolve(ctx, dialQuery(host))
 	if err != nil {
 		return netip.Addr{}, err
 	}
@@ -69,7 +69,17 @@ type query struct {
 	includeUnreachable bool   // the result includes the addresses of a published name that are not reachable
 
 	tried []netip.Addr // addresses that the dial has tried in vain; the lookup skips their members
-	began time.Time    // when resolve was called; resolve sets the field
+	began time.Time    // when the timeouts of a dial have started
+}
+
+// dialQuery returns a query with the timeouts of a dial, which start now.
+func dialQuery(host string) query { return query{host: host, dialTimeouts: true, began: time.Now()} }
+
+// shuffled returns the query for a dial on a network, which spreads the load over the addresses.
+func (q query) shuffled(network string) query {
+	q.network = network
+	q.randomOrder = true
+	return q
 }
 
 // resolve waits until an address of a host is reachable. It returns all reachable addresses, in the order for a dial.
@@ -79,7 +89,6 @@ func (m *Mesh) resolve(ctx context.Context, q query) ([]netip.Addr, error) {
 		return nil, err
 	}
 	var events <-chan Event // nil until the first lookup has failed
-	q.began = time.Now()
 	for {
 		// This check comes first, so that the lookup has seen all the records that the check refers to.
 		knowsMembers := m.knowsMembers()

@@ -24,7 +24,7 @@ type Resolver func(ctx context.Context, network, host string) ([]netip.Addr, err
 //   - HOST.SITE.MESH.internal, or a name in a granted domain, has its published addresses, in random order within each family.
 func (m *Mesh) Resolver() Resolver {
 	return func(ctx context.Context, network, host string) ([]netip.Addr, error) {
-		return m.resolve(ctx, query{host: host, network: network, dialTimeouts: true, randomOrder: true})
+		return m.resolve(ctx, dialQuery(host).shuffled(network))
 	}
 }
 
