@@ -142,22 +142,23 @@ func (r *run) startTraffic(ctx context.Context) (err error) {
 // step carries out an operation under traffic, and checks the state after it.
 func (r *run) step(ctx context.Context, step scenario.Step, verdicts map[model.Result]int) (findings []finding) {
 	copiesEntries := step.Site.Has(scenario.Pair) && !step.Site.Has(scenario.Release3)
+	first := step
 	if step.Op == scenario.ApplyAndKill { // the issuer may be killed before any gateway has the new rules
-		restart := scenario.Step{Op: scenario.Restart, Site: step.Site}
-		r.model.Apply(restart)
-		r.traffic.expect(r.model, restart)
-		if copiesEntries {
-			findings = r.checkStateSync(ctx, step.Site)
-		}
+		first = scenario.Step{Op: scenario.Restart, Site: step.Site}
 	}
-	r.model.Apply(step)
-	r.traffic.expect(r.model, step)
+	r.model.Apply(first)
+	r.traffic.expect(r.model, first)
+	kills := step.Op == scenario.Kill || step.Op == scenario.ApplyAndKill
+	if kills && copiesEntries {
+		findings = r.checkStateSync(ctx, step.Site)
+	}
+	if first.Op != step.Op {
+		r.model.Apply(step)
+		r.traffic.expect(r.model, step)
+	}
 	if step.Op == scenario.Restore || step.Op == scenario.Heal { // a gateway returns with an older ACL
 		r.model.CatchUp()
 		r.traffic.expect(r.model, step)
-	}
-	if step.Op == scenario.Kill && copiesEntries {
-		findings = r.checkStateSync(ctx, step.Site)
 	}
 	began := time.Now()
 	acting, cancel := context.WithTimeout(ctx, r.patience)
