@@ -172,10 +172,8 @@ func (d *draft) endStep() Step {
 	return step
 }
 
-// audit adds an event to the step in progress. The event reaches the audit log when the step is committed.
-func (d *draft) audit(kind telemetry.Kind, gateway, site, format string, args ...any) {
-	d.step.Events = append(d.step.Events, telemetry.Event{Kind: kind, Gateway: gateway, Site: site, Text: fmt.Sprintf(format, args...)})
-}
+// audit adds events to the step in progress. They reach the audit log when the step is committed.
+func (d *draft) audit(events ...telemetry.Event) { d.step.Events = append(d.step.Events, events...) }
 
 // each calls change for the items of a list, until the first error or the end of ctx.
 func each[T any](ctx context.Context, items []T, change func(T) error) error {
@@ -195,7 +193,7 @@ func each[T any](ctx context.Context, items []T, change func(T) error) error {
 func (d *draft) runClosing(ctx context.Context, narrower []declared.Gateway) error {
 	for _, t := range d.plan.Cancelled {
 		d.ledger.cancel(t.ID)
-		d.audit(telemetry.Ticket, t.Gateway, t.Site, "%.8s cancelled", t.ID)
+		d.audit(t.CancelledEvent())
 	}
 	for _, p := range d.plan.DeletedPools {
 		d.ledger.setPool(p, true, d.now) // deletes the pool
@@ -236,7 +234,7 @@ func (d *draft) remove(m Member) error {
 	if _, err := d.Remove(m.Gateway, d.req.Self.Certificate().Identity, d.now); err != nil {
 		return fmt.Errorf("gateway %s is in no site: %w", m.Gateway, err)
 	}
-	d.audit(telemetry.Removed, m.Gateway, m.Site, "removed here")
+	d.audit(m.RemovedEvent())
 	return nil
 }
 
@@ -249,7 +247,8 @@ func (d *draft) withdraw(lost declared.Gateway) error {
 	if err != nil {
 		return fmt.Errorf("gateway %s: %w", lost.Name, err)
 	}
-	d.noteGrantChange(change, "gives up", lost.Prefixes)
+	d.step.Regranted = append(d.step.Regranted, change.Gateway)
+	d.audit(change.WithdrawnEvents(lost.Prefixes)...)
 	change.ChangedRoles = Roles{} // A withdrawn role needs no change to the gateway's configuration, so the plan omits the role.
 	d.plan.Grants = append(d.plan.Grants, change)
 	return nil
@@ -260,20 +259,10 @@ func (d *draft) grant(gained declared.Gateway) error {
 	if err != nil {
 		return fmt.Errorf("gateway %s: %w", gained.Name, err)
 	}
-	d.noteGrantChange(change, "granted", change.Added)
+	d.step.Regranted = append(d.step.Regranted, change.Gateway)
+	d.audit(change.GrantedEvents()...)
 	d.plan.Grants = append(d.plan.Grants, change)
 	return nil
-}
-
-// noteGrantChange notes in the step that a gateway needs a new certificate, and adds audit events for its prefixes and roles.
-func (d *draft) noteGrantChange(change GrantChange, verb string, prefixes []netip.Prefix) {
-	d.step.Regranted = append(d.step.Regranted, change.Gateway)
-	if len(prefixes) > 0 {
-		d.audit(telemetry.Certified, change.Gateway, change.Site, "%s %s", verb, cidr.Join(prefixes))
-	}
-	if roles := change.ChangedRoles.String(); roles != "" {
-		d.audit(telemetry.Certified, change.Gateway, change.Site, "%s %s", verb, roles)
-	}
 }
 
 func (d *draft) newTicket(r TicketRequest, seeds []netip.AddrPort) error {
@@ -292,6 +281,6 @@ func (d *draft) newTicket(r TicketRequest, seeds []netip.AddrPort) error {
 	if t.Ephemeral && t.Reusable() {
 		d.step.StandbySites = append(d.step.StandbySites, t.Site)
 	}
-	d.audit(telemetry.Ticket, t.Gateway, t.Site, "%.4x made, for %s", t.ID[:], cidr.Join(t.Prefixes))
+	d.audit(ticket.MadeEvent())
 	return nil
 }

@@ -13,7 +13,6 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
-	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
 )
 
 // A grant changes in two steps. The issuer first changes its ledger, which decides what the member's next certificate
@@ -45,9 +44,8 @@ func (s *Service) Widen(ctx context.Context, req ca.WidenRequest) (ca.GrantChang
 	}
 	if len(out.Added) > 0 {
 		s.report.Log.Info("grant widened", "peer", out.Gateway, "site", out.Site, "routes", out.Added)
-		s.report.Audit(telemetry.Certified, out.Gateway, out.Site, "granted %s", cidr.Join(out.Added))
 	}
-	s.auditRoles(out, "granted")
+	s.report.AuditEvents(out.GrantedEvents()...)
 	out.Pending = s.deliverGrants(ctx, i, trust.IDOf(s.self.Mesh, identity), out.Prefixes)
 	return out, nil
 }
@@ -62,19 +60,10 @@ func (s *Service) Narrow(ctx context.Context, i *ca.Issuer, req ca.WidenRequest)
 	if err != nil {
 		return ca.GrantChange{}, err
 	}
-	if len(req.Prefixes) > 0 {
-		s.report.Audit(telemetry.Certified, out.Gateway, out.Site, "gives up %s", cidr.Join(req.Prefixes))
-	}
-	s.auditRoles(out, "gives up")
+	s.report.AuditEvents(out.WithdrawnEvents(req.Prefixes)...)
 	s.ledgerChanged()
 	out.Pending = s.deliverGrants(ctx, i, trust.IDOf(s.self.Mesh, identity), out.Prefixes)
 	return out, nil
-}
-
-func (s *Service) auditRoles(change ca.GrantChange, verb string) {
-	if roles := change.ChangedRoles.String(); roles != "" {
-		s.report.Audit(telemetry.Certified, change.Gateway, change.Site, "%s %s", verb, roles)
-	}
 }
 
 // remind tells each member that is up to renew its certificate, in two cases:

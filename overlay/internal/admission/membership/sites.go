@@ -38,9 +38,7 @@ func (s *Service) Commit(i *ca.Issuer, step ca.Step) error {
 	}
 	changed, err := i.Commit(step, s.self.Now())
 	if changed {
-		for _, e := range step.Events {
-			s.report.Audit(e.Kind, e.Gateway, e.Site, "%s", e.Text)
-		}
+		s.report.AuditEvents(step.Events...)
 		s.ledgerChanged()
 	}
 	return err

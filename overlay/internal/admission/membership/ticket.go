@@ -29,7 +29,7 @@ func (s *Service) NewTicket(req ca.TicketRequest) (ca.Ticket, error) {
 	}
 	ticket, err := i.NewTicket(req, s.self, s.listener.Endpoints(), s.self.Now(), s.seedNames...)
 	if t := ticket.Parsed; err == nil {
-		s.report.Audit(telemetry.Ticket, t.Gateway, t.Site, "%.4x made, for %s", t.ID[:], cidr.Join(t.Prefixes))
+		s.report.AuditEvents(ticket.MadeEvent())
 		s.ledgerChanged()
 		if len(t.SeedNames) == 0 && discovery.AllPrivate(t.Seeds) {
 			s.report.Log.Warn("the ticket has only private addresses; "+
@@ -87,7 +87,7 @@ func (s *Service) CancelTicket(i *ca.Issuer, id string) (ca.TicketStatus, error)
 	t, err := i.CancelTicket(id)
 	if err == nil {
 		s.report.Log.Info("ticket cancelled", "peer", t.Gateway, "site", t.Site)
-		s.report.Audit(telemetry.Ticket, t.Gateway, t.Site, "%.8s cancelled", t.ID)
+		s.report.AuditEvents(t.CancelledEvent())
 		s.report.WarnIf("revocations", "removed gateways are not revoked", s.publishRevocations(i))
 		s.ledgerChanged()
 	}

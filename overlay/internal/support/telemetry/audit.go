@@ -34,7 +34,15 @@ type audit struct {
 
 // Audit adds a trust decision to the audit log. Watchers do not receive the event; they see the effects of the decision.
 func (r *Reporter) Audit(kind Kind, gateway, site, format string, args ...any) {
-	r.record(Event{Time: r.now(), Kind: kind, Gateway: gateway, Site: site, Text: fmt.Sprintf(format, args...)})
+	r.AuditEvents(Event{Kind: kind, Gateway: gateway, Site: site, Text: fmt.Sprintf(format, args...)})
+}
+
+// AuditEvents is Audit for prepared events, which get the current time.
+func (r *Reporter) AuditEvents(events ...Event) {
+	for _, e := range events {
+		e.Time = r.now()
+		r.record(e)
+	}
 }
 
 // record offers an event to the audit log. A kept event also goes to r.Log, which outlasts a restore of the state.
