@@ -15,12 +15,19 @@ import (
 
 func (r Rule) namesCertificate() bool { return r.From.Certificate != "" || r.To.Certificate != "" }
 
+// NamesCertificateAt reports whether the rules name an OpenVPN client of a site.
+func NamesCertificateAt(site string, rules []Rule) bool {
+	return slices.ContainsFunc(rules, func(r Rule) bool { return r.From.isCertificateAt(site) || r.To.isCertificateAt(site) })
+}
+
+func (w Who) isCertificateAt(site string) bool { return w.Certificate != "" && w.Site == site }
+
 // CertificatesAt returns the hashed common names of those OpenVPN clients of a site that the rules name.
 func CertificatesAt(site string, rules []Rule) map[record.NameHash]bool {
 	names := make(map[record.NameHash]bool)
 	for _, r := range rules {
 		for _, w := range []Who{r.From, r.To} {
-			if w.Certificate != "" && w.Site == site {
+			if w.isCertificateAt(site) {
 				names[record.HashName(w.Certificate)] = true
 			}
 		}

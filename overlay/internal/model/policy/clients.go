@@ -17,7 +17,7 @@ import (
 //
 // The result is nil unless a rule has a certificate of self's site as its source, and a rule denies.
 func ClientsAt(self Member, sources []netip.Prefix, signed []Rule, peers []Member) *Filter {
-	namesClient := func(r Rule) bool { return r.From.Certificate != "" && r.From.Site == self.Site }
+	namesClient := func(r Rule) bool { return r.From.isCertificateAt(self.Site) }
 	if len(sources) == 0 || !slices.ContainsFunc(signed, namesClient) {
 		return nil
 	}
@@ -86,21 +86,18 @@ func receiversOf(organisation string, peers []Member) (receivers []Member) {
 	return receivers
 }
 
-// targetsOf returns the destinations to which any of the receivers applies a rule. It must agree with At.
+// targetsOf returns the destinations to which any of the receivers applies a rule.
 func targetsOf(rule Rule, receivers []Member) (targets []netip.Prefix) {
 	for _, m := range receivers {
-		for _, r := range m.rulesOf([]Rule{rule}) {
-			switch {
-			case r.To.Internet:
-				targets = append(targets, cidr.Intersect(m.Prefixes, cidr.Difference(site.Internet, m.NotInternet))...)
+		f := At(m, []Rule{rule}, nil)
+		for _, r := range f.Rules {
+			switch group, isGroup := f.Targets[r.To]; {
+			case isGroup:
+				targets = append(targets, cidr.Intersect(m.Prefixes, group)...)
 			case r.To.Prefix.IsValid():
 				targets = append(targets, cidr.Intersect(m.Prefixes, []netip.Prefix{r.To.Prefix})...)
 			default:
 				targets = append(targets, m.Prefixes...)
-			}
-			// A rule for the single address of a standalone member also covers its overlay address.
-			if m.Standalone && m.impliesOverlay(r.To.Prefix) {
-				targets = append(targets, m.overlayPrefix())
 			}
 		}
 	}

@@ -232,6 +232,12 @@ func (f Filter) AllowsAll(from, to netip.Addr) bool {
 	return true
 }
 
+// AllowsAllWithin reports whether the rules of Inside allow every connection between two addresses, in both directions.
+func (f Filter) AllowsAllWithin(a, b netip.Addr) bool {
+	inside := Filter{Rules: f.Within, Targets: f.Targets}
+	return inside.AllowsAll(a, b) && inside.AllowsAll(b, a)
+}
+
 // contains reports whether one end of a rule has an address. groups are Filter.Groups or Filter.Targets.
 func contains(groups map[Who][]netip.Prefix, w Who, addr netip.Addr) bool {
 	if group, ok := groups[w]; ok {

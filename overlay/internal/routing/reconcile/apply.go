@@ -72,7 +72,7 @@ func (c *Reconciler) applyOnce(ctx context.Context) error {
 	rulesVersion := c.cfg.Registry.RulesVersion()
 	attachmentsVersion := c.attachmentsSet.Load()
 	// AwaitCertificates must wait while the host may have rules that name an OpenVPN certificate of this site.
-	namesCertificates := len(policy.CertificatesAt(c.cfg.Self.Certificate().Site, c.cfg.Registry.Rules())) > 0
+	namesCertificates := policy.NamesCertificateAt(c.cfg.Self.Certificate().Site, c.cfg.Registry.Rules())
 	if namesCertificates { // the flag is set before the host gets such rules, and cleared only after they are gone
 		c.namesCertificates.Store(true)
 	}
@@ -91,7 +91,7 @@ func (c *Reconciler) applyOnce(ctx context.Context) error {
 	}
 
 	// Configure the device.
-	c.inside.Store(new(host.Filter.Inside()))
+	c.inside.Store(new(host.Filter))
 	// While a prefix moves between the gateways of a site, the device accepts its packets from each of them.
 	// That must be in place before the routes move.
 	wgdev.Share(c.cfg.Device, c.drains.senders(in, want, buf.heldDown, time.Now()))

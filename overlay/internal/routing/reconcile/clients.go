@@ -20,6 +20,10 @@ import (
 // publishClients puts the addresses of the OpenVPN clients that the ACL names into this gateway's record.
 // It returns a finding if the record cannot hold all of these addresses.
 func (c *Reconciler) publishClients(m *site.Model) []finding.Finding {
+	if len(m.Self.Clients) == 0 {
+		c.cfg.Publisher.SetClients(nil)
+		return nil
+	}
 	named := policy.CertificatesAt(m.Self.Site.Name, c.cfg.Registry.WithLocalRules(c.cfg.Registry.Policy().Rules))
 	clients := slices.DeleteFunc(slices.Clone(m.Self.Clients), func(client record.Client) bool {
 		return !named[client.Name] || !cidr.CoveredBy(client.Prefix, m.Self.Granted)
@@ -37,8 +41,8 @@ func (c *Reconciler) publishClients(m *site.Model) []finding.Finding {
 // Unfiltered implements overlay.Mesh.Unfiltered: it reports whether the ACL allows all traffic between two addresses of
 // this site, in both directions. The result is false before the first pass.
 func (c *Reconciler) Unfiltered(a, b netip.Addr) bool {
-	inside := c.inside.Load()
-	return inside != nil && inside.AllowsAll(a, b) && inside.AllowsAll(b, a)
+	filter := c.inside.Load()
+	return filter != nil && filter.AllowsAllWithin(a, b)
 }
 
 // clientFilter returns policy.Filter.FromClients, the filter for the connections from this gateway's OpenVPN clients to
@@ -70,7 +74,7 @@ func (c *Reconciler) clientFilter(peers []policy.Member) *policy.Filter {
 func (c *Reconciler) AwaitCertificates(ctx context.Context) (named bool, _ error) {
 	wanted := c.attachmentsSet.Load()
 	ownSite := c.cfg.Self.Certificate().Site
-	if len(policy.CertificatesAt(ownSite, c.cfg.Registry.Rules())) == 0 && !c.namesCertificates.Load() {
+	if !policy.NamesCertificateAt(ownSite, c.cfg.Registry.Rules()) && !c.namesCertificates.Load() {
 		return false, nil
 	}
 	for c.attachmentsApplied.Load() < wanted {
