@@ -79,7 +79,7 @@ func At(self Member, rules []Rule, senders []Member) Filter {
 		if self.is(r.From) && self.holds(r.From.Holder) {
 			// The source may be at this site, so the rule also applies within the site, where names are not resolved.
 			r.From = Who{Prefix: r.From.Prefix}
-			f.Within = append(f.Within, r)
+			f.Within = self.HostTunnels.appendWithin(f.Within, r)
 		}
 	}
 	return f

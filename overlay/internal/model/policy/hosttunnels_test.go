@@ -1,10 +1,9 @@
-package reconcile
+package policy
 
 import (
 	"net/netip"
 	"testing"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
 )
 
@@ -14,7 +13,7 @@ func TestOnlyRulesThatNameClientsFilterAHostTunnel(t *testing.T) {
 		{HostTunnel: &site.HostTunnel{Addresses: list("10.8.0.1/24")}, Certificates: map[string][]netip.Prefix{"bob": list("10.8.0.3/32")}},
 		{Prefixes: list("10.66.0.7/32")},
 	}}
-	self := policy.Member{Site: "hq", Clients: site.ClientsOf(m.Attachments, nil)}
+	self := Member{Site: "hq", Clients: site.ClientsOf(m.Attachments, nil), HostTunnels: HostTunnelsOf(m)}
 	const anna, bob, phone, lan = "10.8.0.2", "10.8.0.3", "10.66.0.7", "192.168.1.2"
 	for _, tt := range []struct {
 		acl, from, to string
@@ -33,14 +32,33 @@ func TestOnlyRulesThatNameClientsFilterAHostTunnel(t *testing.T) {
 		{"deny from any to 10.8.0.0/24", lan, anna, false},
 		{"allow from any to 192.168.1.2\ndeny from 10.8.0.0/24 to any", anna, lan, true},
 	} {
-		rules, err := policy.Parse("acl", tt.acl)
+		rules, err := Parse("acl", tt.acl)
 		if err != nil {
 			t.Fatal(err)
 		}
-		filter := policy.At(self, rules, nil)
-		filter.Within = withoutHostTunnels(filter.Within, m)
-		flow := policy.Flow{From: netip.MustParseAddr(tt.from), To: netip.MustParseAddr(tt.to)}
+		filter := At(self, rules, nil)
+		flow := Flow{From: netip.MustParseAddr(tt.from), To: netip.MustParseAddr(tt.to)}
 		if got := filter.Inside().Admits(flow); got != tt.allowed {
+			t.Errorf("%+v: got %v", tt, got)
+		}
+	}
+}
+
+func TestScopeOfABuiltInRuleDecidesForAHostTunnel(t *testing.T) {
+	subnet := netip.MustParsePrefix("10.8.0.0/24")
+	self := Member{HostTunnels: HostTunnels{[]netip.Prefix{subnet}, []netip.Prefix{netip.MustParsePrefix("10.66.0.7/32")}}}
+	const client, phone, server = "10.8.0.2", "10.66.0.7", "10.8.0.1"
+	for _, tt := range []struct {
+		rule    Rule
+		from    string
+		allowed bool
+	}{
+		{Rule{HostTunnels: EvenUnnamed}, client, false},
+		{Rule{HostTunnels: OnlyForwarded, To: Who{Prefix: subnet}}, client, true},
+		{Rule{HostTunnels: OnlyForwarded, To: Who{Prefix: subnet}}, phone, false},
+	} {
+		flow := Flow{From: netip.MustParseAddr(tt.from), To: netip.MustParseAddr(server)}
+		if got := At(self, []Rule{tt.rule}, nil).Inside().Admits(flow); got != tt.allowed {
 			t.Errorf("%+v: got %v", tt, got)
 		}
 	}
