@@ -24,18 +24,15 @@ import (
 //   - The packet is a reply from an address of the uplink that is not in the mesh (Addresses).
 
 // egressRules returns the rules that keep the unencrypted packets of the mesh off the uplinks. It also updates the findings
-// CheckBesideRouter and CheckPushedRoute. onHost are the facts without the mapping.
-func (h *kernel) egressRules(want State, onHost hostnet.Facts, inSite siteRoutes) fw.Egress {
+// CheckBesideRouter and CheckPushedRoute. onHost are the facts without the mapping, and meshSides are the mesh sides of the
+// granted mappings.
+func (h *kernel) egressRules(want State, onHost hostnet.Facts, inSite siteRoutes, meshSides []netip.Prefix) fw.Egress {
 	facts := withoutAttached(onHost, want.Site.Attachments)
 	announced := h.mapped(want).OnHost(want.Announced)
 	e := fw.Egress{Uplinks: h.uplinksSeen(facts), Ports: h.udpPorts()}
 	// Mesh has the destinations that must stay off the uplinks: the prefixes of other sites, the attached prefixes, and the
 	// mesh side of the mapped LANs. Own has the LANs, to which decrypted packets go.
-	mesh := slices.Concat(want.Held(), inSite.unreachable)
-	for _, entry := range h.cfg.Map.Within(want.Site.Self.Granted...) {
-		mesh = append(mesh, entry.Mesh)
-	}
-	e.Mesh = cidr.Normalize(mesh)
+	e.Mesh = cidr.Normalize(slices.Concat(want.Held(), inSite.unreachable, meshSides))
 	e.Own = cidr.Normalize(announced)
 	var assumed bool
 	e.IntoSite, assumed = uplinksIntoSite(facts, announced, h.grantedOnHost(want))

@@ -35,7 +35,9 @@ func (h *kernel) firewallRules(want State, onHost hostnet.Facts) fw.Desired {
 		Unjoined:          h.cfg.Port.FragmentedPeers(),
 	}
 	// A mapping that is granted but not announced is out of effect, but older connections still have its addresses.
+	var meshSides []netip.Prefix
 	for _, entry := range h.cfg.Map.Within(want.Site.Self.Granted...) {
+		meshSides = append(meshSides, entry.Mesh)
 		if !slices.Contains(mapped, entry) {
 			rules.Unmapped = append(rules.Unmapped, entry.Mesh)
 		}
@@ -45,7 +47,7 @@ func (h *kernel) firewallRules(want State, onHost hostnet.Facts) fw.Desired {
 	rules.MeshOnly6 = h.meshOnly(attached, onHost, everywhere[1])
 	rules.Addresses = hostAddresses(onHost)
 	rules.KillSwitch = h.killSwitch(want, onHost)
-	rules.Egress = h.egressRules(want, onHost, inSite)
+	rules.Egress = h.egressRules(want, onHost, inSite, meshSides)
 	for _, other := range want.Site.Others {
 		for _, addr := range other.NextHops {
 			rules.Gateways = append(rules.Gateways, cidr.Host(addr))
