@@ -95,6 +95,7 @@ type Mesh struct {
 	acl             *acl.Service           // signs, fetches and evaluates the ACL
 	connsync        *connsync.Service      // copies conntrack entries between the gateways of this site
 	names           *names.Service         // DNS
+	recordStale     loop.Trigger           // wakes the publisher
 	hostChanged     loop.Trigger           // for DNS.HostChanged
 	psk             *psk.Service           // agrees on post-quantum preshared keys with the peers
 	egress          *egress.Sender         // the send queues and their rate limits

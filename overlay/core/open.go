@@ -65,6 +65,7 @@ func newMesh(ctx context.Context, cfg Config) *Mesh {
 	m.settings.Store(new(SettingsOf(m.cfg)))
 	m.reconfiguring = make(chan struct{}, 1)
 	m.unrouted = leaves.NewUnrouted()
+	m.recordStale = loop.NewTrigger()
 	m.hostChanged = loop.NewTrigger()
 	m.certificateDue = loop.NewTrigger()
 	_, _ = rand.Read(m.boot[:]) // never fails (crypto/rand)

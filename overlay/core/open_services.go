@@ -89,6 +89,7 @@ func (m *Mesh) buildAnnouncement(e events, last lastRun) {
 		Report:      m.report,
 		Registry:    m.registry,
 		Sequence:    last.sequence,
+		Stale:       m.recordStale,
 		LANs:        m.lans,
 		Host:        m.host,
 		Port:        m.port,

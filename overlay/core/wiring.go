@@ -490,13 +490,8 @@ func (e events) HostChanged() {
 	e.m.publisher.Trigger()
 }
 
-// AnnouncementChanged schedules a new record of this gateway. The host may call it while it opens, before the publisher
-// exists. The first record then contains the change.
-func (e events) AnnouncementChanged() {
-	if e.m.publisher != nil {
-		e.m.publisher.Trigger()
-	}
-}
+// AnnouncementChanged schedules a new record of this gateway. The host may call it while it opens, before the publisher exists.
+func (e events) AnnouncementChanged() { e.m.recordStale.Fire() }
 
 func (e events) Rank(addr netip.Addr) (shared, first bool) { return e.m.site.Rank(addr) }
 

@@ -50,6 +50,7 @@ type Config struct {
 	Report   *telemetry.Reporter
 	Registry *peers.Registry
 	Sequence *state.Sequence
+	Stale    loop.Trigger // wakes Run, as Publisher.Trigger does; it may be fired before New
 	LANs     *router.LANs
 	Host     interface {
 		WithOwnAddresses([]record.Route) []record.Route
@@ -89,7 +90,6 @@ type Config struct {
 // signs and publishes the draft only if it differs from the last record.
 type Publisher struct {
 	cfg        Config
-	stale      loop.Trigger  // wakes Run
 	standalone atomic.Bool   // see SetStandalone
 	exit       atomic.Uint64 // see SetExit
 
@@ -113,7 +113,6 @@ type Publisher struct {
 func New(cfg Config) *Publisher {
 	p := &Publisher{
 		cfg:          cfg,
-		stale:        loop.NewTrigger(),
 		removed:      loop.NewTrigger(),
 		routes:       slices.Clone(cfg.Routes),
 		followsGrant: cfg.Routes == nil,
@@ -126,7 +125,7 @@ func New(cfg Config) *Publisher {
 }
 
 // Trigger has Run check whether the record is out of date.
-func (p *Publisher) Trigger() { p.stale.Fire() }
+func (p *Publisher) Trigger() { p.cfg.Stale.Fire() }
 
 // Own returns the record that was published last.
 func (p *Publisher) Own() *record.Record {
@@ -160,7 +159,7 @@ func (p *Publisher) Run(ctx context.Context) error {
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-p.stale:
+		case <-p.cfg.Stale:
 		case <-p.duplicateTimer():
 		}
 		for range 2 {

@@ -9,6 +9,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers/peerstest"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/announce"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state/statetest"
 )
@@ -19,7 +20,7 @@ func New(l *peerstest.Local, lans *router.LANs, routes []record.Route) *announce
 	s := stub{l.Calls}
 	p := announce.New(announce.Config{
 		Self: l.Self, Report: l.Report, Registry: l.Registry, Sequence: statetest.Must(state.OpenSequence(l.Store)),
-		LANs: lans, Host: s, Port: s, Listener: s, Routes: routes,
+		LANs: lans, Host: s, Port: s, Listener: s, Routes: routes, Stale: loop.NewTrigger(),
 	})
 	return statetest.Must(p, p.PublishFirst())
 }
