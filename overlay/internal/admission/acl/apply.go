@@ -47,10 +47,11 @@ func (s *Service) commitFile(ctx context.Context, issuer *ca.Issuer, f File, opt
 		return FilePlan{}, nil, err
 	}
 	// Record the earlier changes first, so that the history does not attribute them to this file.
-	if err := s.recordHistory(issuer, s.pendingAuthor()); err != nil {
+	seen, err := s.observe(issuer, s.pendingAuthor())
+	if err != nil {
 		return FilePlan{}, nil, err
 	}
-	plan, err := s.planFile(ctx, issuer, f, opts)
+	plan, err := s.planFile(ctx, issuer, seen, f, opts)
 	needsReview := plan.NeedsConsent || opts.Reviewed != ""
 	switch {
 	case err != nil:

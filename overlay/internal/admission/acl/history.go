@@ -18,14 +18,21 @@ import (
 // A command such as meshd remove does not write to the history. The issuer observes such a change later, by comparing
 // the lines of the present state with the lines that it has recorded last.
 
-// observeHistory returns the history with entries for the changes since the last recorded state, and stores nothing.
-// The changes of author.Lines are attributed to author, and all other changes to a command.
-// A gateway that lacks the current policy returns the history unchanged.
-func (s *Service) observeHistory(issuer *ca.Issuer, present File, author declared.Author) declared.History {
-	if s.cfg.Registry.PolicyMissing() != nil {
-		return issuer.History()
+// observation is the organisation at one moment.
+type observation struct {
+	present File             // without a base
+	history declared.History // with entries for all changes that have led to present
+}
+
+// observe adds the changes since the last recorded state to the history, and stores the history in the ledger. The changes
+// of author.Lines are attributed to author, and all other changes to a command. A gateway that lacks the current policy
+// leaves the history unchanged. The observation is valid even if the write fails. The caller holds the keys.
+func (s *Service) observe(issuer *ca.Issuer, author declared.Author) (observation, error) {
+	seen := observation{present: File{Document: s.document(), Sites: issuer.Sites()}, history: issuer.History()}
+	if s.cfg.Registry.PolicyMissing() == nil {
+		seen.history = seen.history.Observe(s.trackedState(seen.present).Lines(), author, s.cfg.Self.Now())
 	}
-	return issuer.History().Observe(s.trackedState(present).Lines(), author, s.cfg.Self.Now())
+	return seen, s.cfg.Membership.SaveHistory(issuer, seen.history)
 }
 
 // trackedState returns the present state as the history records it. For an organisation without a document, the history
@@ -39,9 +46,10 @@ func (s *Service) trackedState(present File) declared.Organisation {
 	return o
 }
 
-// recordHistory stores the result of observeHistory in the ledger. The caller holds the keys.
+// recordHistory is observe for a caller that only needs the history stored.
 func (s *Service) recordHistory(issuer *ca.Issuer, author declared.Author) error {
-	return s.cfg.Membership.SaveHistory(issuer, s.observeHistory(issuer, s.presentFile(issuer), author))
+	_, err := s.observe(issuer, author)
+	return err
 }
 
 // compareWithHistory finds the reversals of the file f: its changes that undo a change which was made since the base of f.
@@ -52,8 +60,8 @@ func (s *Service) recordHistory(issuer *ca.Issuer, author declared.Author) error
 // the sites that a working copy with the same name has added, or the base is not known here.
 //
 // compareWithHistory also sets plan.Base and plan.author.
-func (s *Service) compareWithHistory(issuer *ca.Issuer, present, f File, opts FileOptions, plan *FilePlan) {
-	history := s.observeHistory(issuer, present, s.pendingAuthor())
+func (s *Service) compareWithHistory(issuer *ca.Issuer, seen observation, f File, opts FileOptions, plan *FilePlan) {
+	present, history := seen.present, seen.history
 	changes := declared.Changes(s.trackedState(present), f.Declared())
 	plan.Base = declared.Base{Version: history.Version, Export: cmp.Or(f.Base.Export, declared.NewBase(0).Export)}
 	plan.author = declared.Author{
