@@ -345,8 +345,7 @@ suites:
         RELEASE=$release MESHD=$meshd MESHD_RELEASED=$root/bin/tools/meshd-$release \
           netns_test -tags 'integration released' -count=1 -v -run ^TestReleased ./lab/meshlab
       done
-      # The matrix of flows needs exits, which the first three releases lack.
-      UPGRADE_FROM=$(.ci/release | tail -n +4 | sed "s|^|$root/bin/tools/meshd-|") MESHD=$meshd \
+      MESHD_RELEASED=$root/bin/tools/meshd-$(.ci/release | tail -n 1) MESHD=$meshd \
         netns_test -tags 'integration released' -count=1 -v -run ^TestUpgrade ./lab/meshlab | tee bin/upgrade.log
       grep ^upgrade: bin/upgrade.log
     timed: true

@@ -32,10 +32,9 @@ type offloadLab struct {
 	t *testing.T
 }
 
-func newOffloadLab(ctx context.Context, t *testing.T, program string) offloadLab {
+func newOffloadLab(ctx context.Context, t *testing.T) offloadLab {
 	t.Helper()
 	lab := offloadLab{newKernelLab(ctx, t), t}
-	lab.Use(program)
 	gateways := meshlab.ReferenceGateways(lab.World().Topology())
 	lab.must(lab.Up(ctx, "acme", gateways))
 	lab.must(lab.Stop(ctx, "gw20"))
@@ -108,7 +107,7 @@ func (l offloadLab) advisedMatch(output string) string {
 
 func TestKernelFlowOffloadingFailsHealthUntilItExcludesEveryTunnel(t *testing.T) {
 	ctx := within(t, 5*time.Minute)
-	lab := newOffloadLab(ctx, t, os.Getenv("MESHD"))
+	lab := newOffloadLab(ctx, t)
 	lab.must(lab.Shell(ctx, "gw10", "echo deny from any to any tcp 23 >policy"))
 	_, err := lab.Meshd(ctx, "gw10", "policy", "set", "policy", "--yes")
 	lab.must(err)
@@ -138,18 +137,4 @@ func TestKernelFlowOffloadingFailsHealthUntilItExcludesEveryTunnel(t *testing.T)
 		"nft 'table inet other { chain forward { type filter hook forward priority filter; %s accept; }; }'", unreadableMatch)))
 	lab.load(ctx, "accept")
 	awaitEnforced()
-}
-
-// The release does not notice flow offloading, so meshd check warns of that before an upgrade.
-func TestKernelFlowOffloadingIsNamedBeforeAnUpgrade(t *testing.T) {
-	ctx := within(t, 5*time.Minute)
-	lab := newOffloadLab(ctx, t, os.Getenv("MESHD_RELEASED"))
-	for _, tt := range []struct{ match, want string }{{"", offloads}, {exceptOverlay, offloads}, {unreadableMatch, mayOffload}} {
-		lab.offload(ctx, tt.match)
-		lab.offload(ctx, lab.advisedMatch(lab.await(ctx, "gw20", tt.want, "check", "meshd.yaml")))
-		out, err := lab.World().Host("gw20").Command(ctx, os.Getenv("MESHD"), "check", "meshd.yaml").CombinedOutput()
-		if err != nil || strings.Contains(string(out), "bypass the ACL") {
-			t.Errorf("meshd check after the fix for the match %q: %v\n%s", tt.match, err, out)
-		}
-	}
 }

@@ -30,7 +30,7 @@ var upgradeHosts = map[string]string{
 	"partner": "192.0.2.10",   // behind a leased line of zurich
 	"phone":   "10.66.0.7",    // a WireGuard peer of zurich
 	"pc":      "192.168.2.5",  // in the LAN of the pair lima-a and lima-b, which use the exit
-	"voice":   "192.168.22.5", // in a network of lima-a that a routing rule keeps off the exit
+	"voice":   "192.168.22.5", // in a network of lima-a that a routing rule tries to keep off the exit
 	"camera":  "10.3.1.5",     // in the LAN of oslo, which has SNAT and announces a summary
 	"till":    "192.168.30.5", // behind an OpenVPN router at oslo
 	"guest":   "172.20.0.5",   // behind the same router, which masquerades it
@@ -50,68 +50,81 @@ type upgradeFlow struct{ from, to string }
 
 const publicName = "a public name"
 
-// UPGRADE_FROM lists the meshd programs of the releases that have exits. Each of them builds a mesh, whose gateways are
-// then upgraded one by one, as the package does it.
-func TestUpgradeOpensNothingAndClosesNothingWithoutNotice(t *testing.T) {
-	var flows, opened, closed int
-	for program := range strings.FieldsSeq(os.Getenv("UPGRADE_FROM")) {
-		t.Run(program[strings.LastIndex(program, "-")+1:], func(t *testing.T) {
-			lab := newUpgradeLab(t, program)
-			before := passingFlows(t, lab, []upgradeFlow{
-				{"pc", "nas"}, {"pc", "isp"}, {"pc", publicName}, {"nas", "camera"}, {"till", "nas"}, {"phone", "camera"}, {"nas", "partner"},
-			})
-			notices := upgrade(t, lab, "zurich", "lima-b", "lima-a", "oslo")
-			kept := slices.DeleteFunc(slices.Collect(maps.Keys(before)), func(f upgradeFlow) bool { return isNamed(f, notices) })
-			after := passingFlows(t, lab, kept)
-			for _, f := range upgradeFlows() {
-				flows++
-				switch {
-				case after[f] && !before[f]:
-					opened++
-					t.Errorf("the upgrade opens %v", f)
-				case before[f] && !after[f] && !isNamed(f, notices):
-					closed++
-					t.Errorf("the upgrade closes %v without notice", f)
-				case before[f] && !after[f]:
-					t.Logf("the upgrade closes %v, as meshd check has said", f)
-				}
-			}
-			t.Logf("%d flows have passed before the upgrade, and %d pass after it", len(before), len(after))
-		})
+// previousRelease returns the meshd of the release from which this release upgrades.
+func previousRelease(t *testing.T) string {
+	program := os.Getenv("MESHD_RELEASED")
+	if program == "" {
+		t.Fatal("MESHD_RELEASED names no program")
 	}
-	if flows == 0 {
-		t.Fatal("UPGRADE_FROM names no program")
-	}
-	fmt.Printf("upgrade: flows %d, opened %d, closed without notice %d\n", flows, opened, closed)
+	return program
 }
 
-// Since 0.6.0, an issuer knows which gateways enforce no ACL, and meshd apply fails then.
-func TestUpgradeNamesAGatewayWithoutACL(t *testing.T) {
-	for program := range strings.FieldsSeq(os.Getenv("UPGRADE_FROM")) {
-		t.Run(program[strings.LastIndex(program, "-")+1:], func(t *testing.T) {
-			lab := newLab(t, lanTopology(
-				lanSite{host: "nas", lan: "192.168.1", gateways: []string{"zurich"}},
-				lanSite{host: "pc", lan: "192.168.2", gateways: []string{"lima"}}))
-			lab.Use(program)
-			mustEnrol(t, lab, "zurich", "zurich", "192.168.1.0/24", "portMapping: off")
-			mustEnrol(t, lab, "lima", "lima", "192.168.2.0/24", "portMapping: off\nkeepHost: true")
-			mustWrite(t, lab, "zurich", "policy", "deny from any to any tcp 23\n")
-			mustRun(t, lab, "zurich", "sh", "-c", program+" policy set policy --yes || true") // the exit code depends on the release
-			mustPrint(t, lab, "lima", "NOT enforced", program+" status")
+// The previous release builds a mesh, whose gateways are then upgraded one by one, as the package does it.
+func TestUpgradeOpensNothingAndClosesNothing(t *testing.T) {
+	lab := newUpgradeLab(t, previousRelease(t))
+	before := passingFlows(t, lab, []upgradeFlow{
+		{"pc", "nas"}, {"pc", "isp"}, {"pc", publicName}, {"nas", "camera"}, {"till", "nas"}, {"phone", "camera"}, {"nas", "partner"},
+	})
+	for _, host := range []string{"zurich", "lima-b", "lima-a", "oslo"} {
+		mustRun(t, lab, host, meshd, "check", "meshd.yaml")
+		takeOver(t, lab, host, meshd)
+	}
+	after := passingFlows(t, lab, slices.Collect(maps.Keys(before)))
+	var opened, closed int
+	for _, f := range upgradeFlows() {
+		switch {
+		case after[f] && !before[f]:
+			opened++
+			t.Errorf("the upgrade opens %v", f)
+		case before[f] && !after[f]:
+			closed++
+			t.Errorf("the upgrade closes %v", f)
+		}
+	}
+	fmt.Printf("upgrade: flows %d, passing %d, opened %d, closed %d\n", len(upgradeFlows()), len(before), opened, closed)
+}
 
-			warns := func(host string) bool {
-				return strings.Contains(mustRun(t, lab, host, "sh", "-c", meshd+" check meshd.yaml 2>&1"), "meshd apply fails")
-			}
-			reportsAlready := strings.Contains(mustRun(t, lab, "lima", program, "status", "--json"), `"compatibility"`)
-			if got := warns("lima"); got == reportsAlready {
-				t.Errorf("meshd check warns at the gateway with keepHost = %v, want %v", got, !reportsAlready)
-			}
-			if warns("zurich") {
-				t.Error("meshd check warns at a gateway that enforces the ACL")
-			}
-			upgrade(t, lab, "zurich", "lima")
-			mustPrint(t, lab, "zurich", "enforce no ACL", meshd+" policy show")
-		})
+func TestUpgradeOfAGatewayWithOldDefaultsIsNotSilent(t *testing.T) {
+	previous := previousRelease(t)
+	lab := newLab(t, lanTopology(
+		lanSite{host: "nas", lan: "192.168.1", gateways: []string{"zurich"}},
+		lanSite{host: "pc", lan: "192.168.2", gateways: []string{"lima"}}))
+	lab.Use(previous)
+	const common, step, logged = "portMapping: off\n", "in meshd.yaml, and restart meshd", "opened="
+	mustEnrol(t, lab, "zurich", "zurich", "192.168.1.0/24", common+"compatibility: 0.4")
+	mustEnrol(t, lab, "lima", "lima", "192.168.2.0/24", common+"compatibility: 0.4")
+	mustRefuse := func(host, want string, flags ...string) {
+		t.Helper()
+		out, err := lab.World().Host(host).Command(t.Context(), meshd, append(flags, "meshd.yaml")...).CombinedOutput()
+		if err == nil || !strings.Contains(string(out), want) {
+			t.Errorf("meshd %s on %s: %v, want a failure with %q\n%s", flags, host, err, want, out)
+		}
+	}
+	mustRefuse("zurich", "meshd.yaml:2: compatibility", "check")
+
+	// The gateways remember their defaults, also without the line.
+	for _, host := range []string{"zurich", "lima"} {
+		mustWrite(t, lab, host, "meshd.yaml", common)
+		takeOver(t, lab, host, previous)
+		mustRefuse(host, step, "check", "--lenient")
+	}
+
+	// The operator of zurich follows the message.
+	mustWrite(t, lab, "zurich", "meshd.yaml", common+"compatibility: 0.5")
+	takeOver(t, lab, "zurich", previous)
+	mustRun(t, lab, "zurich", meshd, "check", "meshd.yaml")
+	takeOver(t, lab, "zurich", meshd)
+	if log := lab.Process("zurich").Log(); strings.Contains(log, logged) {
+		t.Errorf("the upgrade changes nothing, but the log says:\n%s", log)
+	}
+
+	// The operator of lima does not run the check.
+	for start, want := range []int{1, 0} {
+		takeOver(t, lab, "lima", meshd)
+		mustPrint(t, lab, "lima", "1 of 1 other gateways up", meshd+" status")
+		if log := lab.Process("lima").Log(); strings.Count(log, logged) != want {
+			t.Errorf("start %d: want %d warnings about the defaults in the log:\n%s", start+1, want, log)
+		}
 	}
 }
 
@@ -198,30 +211,16 @@ openvpn:
 		ip route add 192.168.0.0/16 dev wg0; ip route add 10.0.0.0/8 dev wg0`)
 }
 
-// upgrade restarts the gateways with this release, and returns the prefixes that meshd check has named before.
-func upgrade(t *testing.T, lab *meshlab.Lab, gateways ...string) (named []netip.Prefix) {
-	lab.Use(meshd)
-	for _, host := range gateways {
-		out := mustRun(t, lab, host, "sh", "-c", meshd+" check meshd.yaml 2>&1")
-		t.Logf("%s$ meshd check\n%s", host, out)
-		for _, text := range regexp.MustCompile(`[0-9.]+/[0-9]+`).FindAllString(out, -1) {
-			named = append(named, netip.MustParsePrefix(text))
-		}
-		if err := lab.Process(host).Signal(syscall.SIGUSR2); err != nil {
-			t.Fatal(err)
-		}
-		<-lab.Process(host).Done()
-		if err := lab.Run(testwait.Context(t), host, "--config", "meshd.yaml"); err != nil {
-			t.Fatal(err)
-		}
+// takeOver replaces the process of a gateway with a program.
+func takeOver(t *testing.T, lab *meshlab.Lab, host, program string) {
+	t.Helper()
+	if err := lab.Process(host).Signal(syscall.SIGUSR2); err != nil {
+		t.Fatal(err)
 	}
-	return named
-}
-
-// isNamed reports whether a notice has the destination of a flow. The hosts of LANs must stay reachable all the same.
-func isNamed(f upgradeFlow, notices []netip.Prefix) bool {
-	to, err := netip.ParseAddr(upgradeServices[f.to])
-	return err == nil && slices.ContainsFunc(notices, func(p netip.Prefix) bool { return p.Contains(to) })
+	<-lab.Process(host).Done()
+	if err := lab.RunProgram(testwait.Context(t), host, program, "--config", "meshd.yaml"); err != nil {
+		t.Fatal(err)
+	}
 }
 
 func upgradeFlows() (flows []upgradeFlow) {

@@ -1,25 +1,80 @@
 package command
 
 import (
+	"encoding/json"
+	"fmt"
+	"net/http"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
 )
 
 func TestCheckWithoutAFileChecksTheDefaultOne(t *testing.T) {
 	var out strings.Builder
 	cmd, file := newCheck(), filepath.Join(t.TempDir(), "meshd.yaml")
 	cmd.SetOut(&out)
-	if err := checkConfig(cmd, nil, "", file); err != nil || out.String() != file+" does not exist: meshd run uses the defaults\n" {
+	cmd.SetContext(t.Context())
+	client := ctl.NewClient(t.TempDir())
+	if err := checkConfig(cmd, client, "", file); err != nil || out.String() != file+" does not exist: meshd run uses the defaults\n" {
 		t.Errorf("without the file: %q, %v", &out, err)
 	}
 	if err := os.WriteFile(file, []byte("prot: 1\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if err := checkConfig(cmd, nil, "", file); cli.ExitCode(err) != cli.ExitFaults || !strings.HasPrefix(err.Error(), file+":1: ") {
+	if err := checkConfig(cmd, client, "", file); cli.ExitCode(err) != cli.ExitFaults || !strings.HasPrefix(err.Error(), file+":1: ") {
 		t.Errorf("with an error in it: %v", err)
+	}
+}
+
+// serveAnswers serves a control socket that knows only two answers, and returns its run directory.
+func serveAnswers(t *testing.T, about, status string) string {
+	t.Helper()
+	dir := filepath.Join(t.TempDir(), "run")
+	listener, err := ctl.Listen(dir)
+	if err != nil {
+		t.Fatal(err)
+	}
+	server := &http.Server{ReadHeaderTimeout: time.Minute, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path == "/v1/status" {
+			fmt.Fprint(w, status)
+		} else {
+			fmt.Fprint(w, about)
+		}
+	})}
+	go func() { _ = server.Serve(listener) }() // ends with the test
+	t.Cleanup(func() { _ = server.Close() })
+	return dir
+}
+
+func TestCheckRefusesUpgrade(t *testing.T) {
+	const daemon = `{"software": "meshd X"}`
+	for name, tt := range map[string]struct{ about, status, want string }{
+		"current defaults":   {daemon, `{"self": {"compatibility": "0.5"}}`, ""},
+		"old defaults":       {daemon, `{"self": {"compatibility": "0.4"}}`, `set "compatibility: 0.5" in meshd.yaml, and restart meshd`},
+		"older than 0.6.0":   {daemon, `{"self": {}}`, "is meshd X, and this release upgrades only from 0.6.0; install 0.6.0 first"},
+		"unreadable status":  {daemon, `{"self": 1}`, "cannot tell"},
+		"another Go program": {`{"embedded": true}`, `{"self": {}}`, ""},
+	} {
+		var out strings.Builder
+		root := newRoot()
+		root.SetArgs([]string{"check", "-", "--lenient", "--json", "--run", serveAnswers(t, tt.about, tt.status)})
+		root.SetIn(strings.NewReader("compatibility: 0.5\n"))
+		root.SetOut(&out)
+		err := root.ExecuteContext(t.Context())
+		var result checkResult
+		if err := json.Unmarshal([]byte(out.String()), &result); err != nil {
+			t.Fatalf("%s: %v in %q", name, err, &out)
+		}
+		switch {
+		case tt.want == "" && (err != nil || len(result.Errors) > 0):
+			t.Errorf("%s: got %v and %+v, want no error", name, err, result)
+		case tt.want != "" && (cli.ExitCode(err) != cli.ExitFaults || !strings.Contains(fmt.Sprint(result.Errors), tt.want)):
+			t.Errorf("%s: got %v and %+v, want exit code 3 and %q", name, err, result, tt.want)
+		}
 	}
 }

@@ -18,7 +18,7 @@ func runPackageScript(t *testing.T, name, argument string, files map[string]stri
 	if err != nil {
 		t.Fatal(err)
 	}
-	files["script"] = regexp.MustCompile(`([ =(])/(etc|run|usr|var)/`).ReplaceAllString(string(script), "${1}"+root+"/${2}/")
+	files["script"] = regexp.MustCompile(`([ =(\n])/(etc|run|usr|var)/`).ReplaceAllString(string(script), "${1}"+root+"/${2}/")
 	files["bin/systemctl"], files["bin/deb-systemd-invoke"] = `echo "called: $*"`, `echo "called: $*"`
 	files["run/systemd/system/unit"] = ""
 	for file, text := range files {
@@ -49,11 +49,14 @@ func TestPurgeKeepsCAKeys(t *testing.T) {
 	}
 }
 
-func TestUpgradeRestartsOnlyWithAValidConfiguration(t *testing.T) {
-	for check, want := range map[string]bool{`test "$*" = "check --lenient"`: true, "echo unknown key >&2; exit 3": false} {
-		_, out := runPackageScript(t, "postinstall", "configure", map[string]string{"usr/bin/meshd": check})
-		if strings.Contains(out, "called: restart") != want || strings.Contains(out, "unknown key") == want {
-			t.Errorf("meshd check does %q, want a restart: %v\n%s", check, want, out)
+func TestUpgradeRestartsOnlyIfTheCheckPasses(t *testing.T) {
+	for _, script := range []string{"postinstall", "openwrt/postinstall"} {
+		for check, want := range map[string]bool{`test "$*" = "check --lenient"`: true, "echo install 0.6.0 first >&2; exit 3": false} {
+			files := map[string]string{"usr/bin/meshd": check, "etc/init.d/meshd": `echo "called: $*"`}
+			_, out := runPackageScript(t, script, "configure", files)
+			if strings.Contains(out, "called: restart") != want || strings.Contains(out, "install 0.6.0 first") == want {
+				t.Errorf("%s: meshd check does %q, want a restart: %v\n%s", script, check, want, out)
+			}
 		}
 	}
 }

@@ -55,6 +55,8 @@ type meshFake struct {
 	cut      int    // the call of meshd that breaks off; 0: none
 	after    bool   // once it is done
 	calls    int
+
+	compatibility string // in the status of every gateway
 }
 
 // meshHost is a machine of it.
@@ -207,8 +209,8 @@ func (m *meshFake) status(name string) string {
 	if m.ids[name] != "" {
 		id = m.ids[name]
 	}
-	return fmt.Sprintf(`{"mesh": {"name": "lab", "id": %q}, "self": {"gateway": %q, "site": %q, "issuer": %v, "notAfter": "2031-02-03T04:05:06Z", "granted": ["%s"]}, "peers": [%s], "routes": [%s]}`,
-		id, name, name, name == m.founder, strings.Join(m.members[name], `", "`), strings.Join(peers, ", "), strings.Join(routes, ", "))
+	return fmt.Sprintf(`{"mesh": {"name": "lab", "id": %q}, "self": {"gateway": %q, "site": %q, "issuer": %v, "compatibility": %q, "notAfter": "2031-02-03T04:05:06Z", "granted": ["%s"]}, "peers": [%s], "routes": [%s]}`,
+		id, name, name, name == m.founder, m.compatibility, strings.Join(m.members[name], `", "`), strings.Join(peers, ", "), strings.Join(routes, ", "))
 }
 
 // cloud is an inventory of single machines, and what an operator has.

@@ -99,7 +99,7 @@ func (b *builder) addMember(m *Config, h *inventory.Host) {
 		return b.steps.Add(phase.Mesh, h.Name, name, a, needs...)
 	}
 	program := m.Program(h.Name)
-	add("program", action.Upload{Path: meshunit.Program, SHA256: program.SHA256, Size: program.Size, Open: program.Open})
+	add("program", programUpload{action.Upload{Path: meshunit.Program, SHA256: program.SHA256, Size: program.Size, Open: program.Open}})
 	address := action.File{Path: unitDir + addressUnit, Content: addressUnitText(h.NodeIP), Unit: addressUnit}
 	add("address.service", address)
 	add("address", action.Unit{Name: addressUnit, Files: []action.File{address}, Enabled: action.Yes, Active: action.Yes})

@@ -27,6 +27,8 @@ type Status struct {
 		NotAfter time.Time `json:"notAfter"`
 		// Excluded says why the gateway is no longer a member; it is empty for a member.
 		Excluded string `json:"excluded"`
+		// Compatibility names the defaults that decide who reaches whom. It is empty if meshd is older than 0.6.0.
+		Compatibility string `json:"compatibility"`
 	} `json:"self"`
 	Peers       []Peer       `json:"peers"`
 	Routes      []Route      `json:"routes"`
