@@ -47,14 +47,14 @@ var cases = []struct {
 	{
 		"new file in new directories", nil,
 		action.File{Path: "/etc/a/b/x", Content: []byte("one\ntwo\n"), Mode: 0o640, UID: 5, GID: 6},
-		[]phase.Change{{What: "file /etc/a/b/x", To: "+one\n+two"}},
+		[]phase.Change{{What: "file /etc/a/b/x", To: "@@ -0,0 +1,2 @@\n+one\n+two"}},
 	},
 	{
 		"changed file",
 		func(m *actiontest.Machine) { m.Put("/etc/x", "one\nold\nthree\n", 0o600, 5, 6) },
 		action.File{Path: "/etc/x", Content: []byte("one\nnew\nthree\n")},
 		[]phase.Change{
-			{What: "file /etc/x", To: " one\n-old\n+new\n three"},
+			{What: "file /etc/x", To: "@@ -1,3 +1,3 @@\n one\n-old\n+new\n three"},
 			{What: "mode of /etc/x", From: "0600", To: "0644"},
 			{What: "owner of /etc/x", From: "5:6", To: "0:0"},
 		},
@@ -63,7 +63,7 @@ var cases = []struct {
 		"file of a unit",
 		func(m *actiontest.Machine) { m.Put("/var/lib/kubeinit/units/p.service", "as it is", 0o600, 0, 0) },
 		action.File{Path: "/etc/p.conf", Content: []byte("new\n"), Unit: "p.service"},
-		[]phase.Change{{What: "file /etc/p.conf", To: "+new"}},
+		[]phase.Change{{What: "file /etc/p.conf", To: "@@ -0,0 +1,1 @@\n+new"}},
 	},
 	{
 		"secret file",
@@ -75,7 +75,7 @@ var cases = []struct {
 		"file instead of a link",
 		func(m *actiontest.Machine) { m.PutLink("/etc/x", "/run/x") },
 		action.File{Path: "/etc/x", Content: []byte("one\n")},
-		[]phase.Change{{What: "file /etc/x", From: "symbolic link to /run/x", To: "+one"}},
+		[]phase.Change{{What: "file /etc/x", From: "symbolic link to /run/x", To: "@@ -0,0 +1,1 @@\n+one"}},
 	},
 	{
 		"file to be absent",
@@ -104,12 +104,18 @@ var cases = []struct {
 		"block in a file without a newline at its end",
 		func(m *actiontest.Machine) { m.Put("/etc/hosts", "127.0.0.1 localhost", 0o664, 0, 7) },
 		action.Block{Path: "/etc/hosts", Mark: "us", Text: "10.0.0.1 a\n"},
-		[]phase.Change{{What: `block "us" of /etc/hosts`, To: "+# begin of us, written by kubeinit\n+10.0.0.1 a\n+# end of us"}},
+		[]phase.Change{{
+			What: `block "us" of /etc/hosts`,
+			To:   "@@ -0,0 +1,3 @@\n+# begin of us, written by kubeinit\n+10.0.0.1 a\n+# end of us",
+		}},
 	},
 	{
 		"block in a new file", nil,
 		action.Block{Path: "/etc/new/file", Mark: "us", Text: "x"},
-		[]phase.Change{{What: `block "us" of /etc/new/file`, To: "+# begin of us, written by kubeinit\n+x\n+# end of us"}},
+		[]phase.Change{{
+			What: `block "us" of /etc/new/file`,
+			To:   "@@ -0,0 +1,3 @@\n+# begin of us, written by kubeinit\n+x\n+# end of us",
+		}},
 	},
 	{
 		"block that changes",
@@ -117,7 +123,10 @@ var cases = []struct {
 			m.Put("/etc/hosts", "a\n"+journal.Block("us", "old\n")+journal.Block("them", "theirs\n")+"b", 0o644, 0, 0)
 		},
 		action.Block{Path: "/etc/hosts", Mark: "us", Text: "new\n"},
-		[]phase.Change{{What: `block "us" of /etc/hosts`, To: " # begin of us, written by kubeinit\n-old\n+new\n # end of us"}},
+		[]phase.Change{{
+			What: `block "us" of /etc/hosts`,
+			To:   "@@ -1,3 +1,3 @@\n # begin of us, written by kubeinit\n-old\n+new\n # end of us",
+		}},
 	},
 	{
 		"block that goes",
@@ -125,7 +134,10 @@ var cases = []struct {
 			m.Put("/etc/hosts", "a\n"+journal.Block("us", "old\n")+"b\n", 0o644, 0, 0)
 		},
 		action.Block{Path: "/etc/hosts", Mark: "us"},
-		[]phase.Change{{What: `block "us" of /etc/hosts`, To: "-# begin of us, written by kubeinit\n-old\n-# end of us"}},
+		[]phase.Change{{
+			What: `block "us" of /etc/hosts`,
+			To:   "@@ -1,3 +0,0 @@\n-# begin of us, written by kubeinit\n-old\n-# end of us",
+		}},
 	},
 	{
 		"names of hosts",
@@ -133,7 +145,7 @@ var cases = []struct {
 		action.Hosts{Mark: "cluster planet", Entries: []action.HostsEntry{{Addr: addr("127.0.0.1"), Names: []string{"api.planet", "x"}}}},
 		[]phase.Change{{
 			What: `block "cluster planet" of /etc/hosts`,
-			To:   "+# begin of cluster planet, written by kubeinit\n+127.0.0.1 api.planet x\n+# end of cluster planet",
+			To:   "@@ -0,0 +1,3 @@\n+# begin of cluster planet, written by kubeinit\n+127.0.0.1 api.planet x\n+# end of cluster planet",
 		}},
 	},
 	{
@@ -146,7 +158,7 @@ var cases = []struct {
 		action.Sysctl{Name: "k8s", Values: map[string]string{"net.ipv4.ip_forward": "1", "net.ipv4.tcp_rmem": "1 2 3", "vm.x": "1"}},
 		[]phase.Change{{
 			What: "file /etc/sysctl.d/zz-kubeinit-k8s.conf",
-			To:   "+# written by kubeinit; changes are overwritten\n+net.ipv4.ip_forward = 1\n+net.ipv4.tcp_rmem = 1 2 3\n+vm.x = 1",
+			To:   "@@ -0,0 +1,4 @@\n+# written by kubeinit; changes are overwritten\n+net.ipv4.ip_forward = 1\n+net.ipv4.tcp_rmem = 1 2 3\n+vm.x = 1",
 		}},
 	},
 	{
@@ -169,19 +181,28 @@ var cases = []struct {
 		action.Module{Name: "br_netfilter"},
 		[]phase.Change{
 			{What: "kernel module br_netfilter", To: "loaded"},
-			{What: "file /etc/modules-load.d/kubeinit-br_netfilter.conf", To: "+# written by kubeinit; changes are overwritten\n+br_netfilter"},
+			{
+				What: "file /etc/modules-load.d/kubeinit-br_netfilter.conf",
+				To:   "@@ -0,0 +1,2 @@\n+# written by kubeinit; changes are overwritten\n+br_netfilter",
+			},
 		},
 	},
 	{
 		"kernel module that is loaded",
 		func(m *actiontest.Machine) { m.Put("/sys/module/overlay/x", "", 0o444, 0, 0) },
 		action.Module{Name: "overlay"},
-		[]phase.Change{{What: "file /etc/modules-load.d/kubeinit-overlay.conf", To: "+# written by kubeinit; changes are overwritten\n+overlay"}},
+		[]phase.Change{{
+			What: "file /etc/modules-load.d/kubeinit-overlay.conf",
+			To:   "@@ -0,0 +1,2 @@\n+# written by kubeinit; changes are overwritten\n+overlay",
+		}},
 	},
 	{
 		"kernel module that is built in and shows nowhere", nil,
 		action.Module{Name: "silent"},
-		[]phase.Change{{What: "file /etc/modules-load.d/kubeinit-silent.conf", To: "+# written by kubeinit; changes are overwritten\n+silent"}},
+		[]phase.Change{{
+			What: "file /etc/modules-load.d/kubeinit-silent.conf",
+			To:   "@@ -0,0 +1,2 @@\n+# written by kubeinit; changes are overwritten\n+silent",
+		}},
 	},
 	{
 		"new unit", nil,

@@ -544,11 +544,14 @@ func TestActionsRefuseConflictingFiles(t *testing.T) {
 func TestDiffIsShort(t *testing.T) {
 	long := strings.Repeat("line\n", 900)
 	tests := []struct{ name, old, fresh, want string }{
-		{"context", "1\n2\n3\n4\n5\n6\n7\n", "1\n2\n3\n4\n5\nsix\n7\n", "…\n 4\n 5\n-6\n+six\n 7"},
-		{"far apart", "a\n1\n2\n3\n4\n5\nb\n", "A\n1\n2\n3\n4\n5\nB\n", "-a\n+A\n 1\n 2\n…\n 4\n 5\n-b\n+B"},
-		{"last newline", "a\n", "a", "-a\n+a (no newline at the end)"},
-		{"emptied", "a\n", "", "-a"},
-		{"too many lines", "", long, strings.Repeat("+line\n", 40) + "… 860 more lines"},
+		{"context", "1\n2\n3\n4\n5\n6\n7\n", "1\n2\n3\n4\n5\nsix\n7\n", "@@ -3,5 +3,5 @@\n 3\n 4\n 5\n-6\n+six\n 7"},
+		{
+			"far apart", "a\n1\n2\n3\n4\n5\n6\n7\nb\n", "A\n1\n2\n3\n4\n5\n6\n7\nB\n",
+			"@@ -1,4 +1,4 @@\n-a\n+A\n 1\n 2\n 3\n@@ -6,4 +6,4 @@\n 5\n 6\n 7\n-b\n+B",
+		},
+		{"last newline", "a\n", "a", "@@ -1,1 +1,1 @@\n-a\n+a\n\\ No newline at end of file"},
+		{"emptied", "a\n", "", "@@ -1,1 +0,0 @@\n-a"},
+		{"too many lines", "", long, "@@ -0,0 +1,900 @@\n" + strings.Repeat("+line\n", 39) + "… 861 more lines"},
 		{"too long", "", long + long, "1800 lines instead of 0, sha256 01f1c4e41b5a9a0c"},
 		{"no text", "", "a\x00b", "3 bytes, sha256 4d7e9bb0bb3a1b9b"},
 		{"same", "a", "a", "1 bytes"},

@@ -130,11 +130,10 @@ func destructiveText(p phase.Plan, color bool) string {
 	return b.String()
 }
 
-// writeChange writes a change on one line. If the new value is a diff or has several lines, the value follows line by
+// writeChange writes a change on one line. If the new value has several lines, as a diff has, the value follows line by
 // line, with added lines in green and removed lines in red.
 func writeChange(b *strings.Builder, c phase.Change, color bool) {
-	isDiff := strings.HasPrefix(c.To, "+") || strings.HasPrefix(c.To, "-")
-	if !isDiff && !strings.Contains(c.To, "\n") {
+	if !strings.Contains(c.To, "\n") {
 		b.WriteString("    " + cli.Plain(c.String()) + "\n")
 		return
 	}
