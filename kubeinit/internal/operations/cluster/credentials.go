@@ -37,7 +37,7 @@ func IssueKubeconfig(ctx context.Context, c Console, file, out string, o certs.K
 		if err != nil {
 			return err
 		}
-		s.warnOfClosedAPI(o.Server)
+		s.warnOfClosedAPI(ctx, o.Server)
 		if out != "" {
 			merged, err = kubeconfig.Save(out, text)
 			return err
@@ -49,20 +49,24 @@ func IssueKubeconfig(ctx context.Context, c Console, file, out string, o certs.K
 }
 
 // warnOfClosedAPI warns if a kubeconfig does not work outside the mesh. A control plane that is a member has its nodeIP
-// inside the mesh, so other machines reach its API only if the inventory exposes the API under an external name.
+// inside the mesh, so other machines reach its API only if the cluster exposes the API under an external name.
 //
 // server is the address of the API in the kubeconfig. Empty means the cluster's endpoint, whose name only nodes resolve.
-func (s *session) warnOfClosedAPI(server string) {
-	hasMemberPlane := slices.ContainsFunc(s.inv.Members(), (*inventory.Host).IsControlPlane)
+func (s *session) warnOfClosedAPI(ctx context.Context, server string) {
+	if !slices.ContainsFunc(s.inv.Members(), (*inventory.Host).IsControlPlane) {
+		return
+	}
+	d, err := readDecisions(ctx, s.inv, s.hosts)
+	isFiltered := d != nil && d.Exposed != nil && !d.Exposed.Has(inventory.ExposeAPI)
 	isMeshAddress := slices.ContainsFunc(s.inv.Members(), func(h *inventory.Host) bool { return h.NodeIP.String() == server })
-	expose := s.inv.Cluster.Expose
 	fix := "for other machines, set expose: [api] and externalNames: [ADDRESS] in " + s.file + ", and run kubeinit apply"
 	switch {
-	case !hasMemberPlane: // no warning
 	case server == "":
 		s.warn("this kubeconfig works only on the nodes; " + fix)
-	case isMeshAddress, expose != nil && !expose.Has(inventory.ExposeAPI):
+	case isMeshAddress, isFiltered:
 		s.warn("this kubeconfig works only in the mesh; " + fix)
+	case err != nil:
+		s.warn(fmt.Sprintf("it is unknown whether this kubeconfig works outside the mesh: %v", err))
 	}
 }
 

@@ -154,7 +154,7 @@ func (g *TenantGrant) grant(ctx context.Context, s *session, api *kube.Client, t
 	if err != nil {
 		return err
 	}
-	s.warnOfClosedAPI(name)
+	s.warnOfClosedAPI(ctx, name)
 	file := g.kubeconfigFile(t)
 	t.Expires = time.Now().Add(g.TTL).Truncate(time.Second)
 	// outfile.Write opens the file before it calls the function, so nothing is granted unless the file can be created.
