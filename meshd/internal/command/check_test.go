@@ -65,6 +65,7 @@ func TestCheckRefusesUpgrade(t *testing.T) {
 		root.SetArgs([]string{"check", "-", "--lenient", "--json", "--run", serveAnswers(t, tt.about, tt.status)})
 		root.SetIn(strings.NewReader("compatibility: 0.5\n"))
 		root.SetOut(&out)
+		root.SilenceUsage, root.SilenceErrors = true, true
 		err := root.ExecuteContext(t.Context())
 		var result checkResult
 		if err := json.Unmarshal([]byte(out.String()), &result); err != nil {
