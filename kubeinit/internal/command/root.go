@@ -1,15 +1,6 @@
 // Package command is the command line of kubeinit: flags, prompts and output. Each command is in the file of its name.
 // Most commands only fill in the options of an operation of package cluster, and run the operation with the Console
 // that the function console returns.
-//
-// Terms:
-//
-//   - The inventory is the YAML file that lists the sites and hosts of a cluster.
-//   - The workstation is the machine on which the operator runs kubeinit.
-//   - The decisions are the values that kubeinit derives once and stores in the cluster, such as the MTU and the pod ranges.
-//   - A finding is an error or a warning of a check, with an ID and a fix.
-//   - A lent node is a worker that its owner installs with an invitation file, without giving the operator SSH access.
-//   - A test bed is a cluster that tenants share. A tenant is a namespace with a quota, a lifetime and its own kubeconfig.
 package command
 
 import (

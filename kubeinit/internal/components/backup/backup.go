@@ -5,13 +5,8 @@
 // "age -d | tar x" opens it without kubeinit. It holds backup.json, the control plane's files
 // under their own paths, and last etcd.db.
 //
-// Terms:
-//
-//   - A recipient is an age public key, and an identity is an age private key.
-//   - A plane is a control-plane host. The workstation is the machine on which the operator runs kubeinit.
-//   - The decisions are the values that kubeinit has derived for the cluster, such as the MTU and the pod ranges.
-//   - A recovery secret lets its holder replace the root CA of the WireGuard mesh. If kubeinit has created ("founded") the
-//     mesh, a backup holds these secrets too.
+// A recipient is an age public key, and an identity is an age private key. If kubeinit has founded the mesh, a backup
+// holds the recovery secrets of the mesh too.
 package backup
 
 import (

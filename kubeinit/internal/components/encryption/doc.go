@@ -8,6 +8,5 @@
 //  2. They write with the new key, and kubeinit has them rewrite every Secret.
 //  3. They drop the old key. The ring is then final.
 //
-// The file itself shows its stage, so an interrupted run resumes. An action is a phase.Action: Observe reports what differs,
-// Apply makes the change, Verify checks the result, and Undo rolls back from the host's journal of changes.
+// The file itself shows its stage, so an interrupted run resumes.
 package encryption

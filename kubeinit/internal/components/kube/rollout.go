@@ -56,8 +56,7 @@ func (a *Client) Rollout(ctx context.Context, name string) (Rollout, error) {
 }
 
 // countDown counts the nodes that the rollout of the named DaemonSet does not wait for: nodes that are down, and lent nodes
-// without a ready pod. A lent node is a worker that its owner manages, and that kubeinit cannot log in to. If the pod's image
-// is in no registry, only that owner can provide the image.
+// without a ready pod. If the pod's image is in no registry, only the owner of a lent node can provide the image.
 func (a *Client) countDown(ctx context.Context, name string) (down int, err error) {
 	nodes, err := List[kubeobj.Node](ctx, a, "nodes")
 	var pods []kubeobj.Pod

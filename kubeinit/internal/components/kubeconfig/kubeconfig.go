@@ -1,7 +1,7 @@
 // Package kubeconfig saves issued credentials to a kubeconfig file without losing the credentials that the file holds.
 //
-// An administrator's credentials are merged into an existing file. A tenant is a user who is confined to one namespace, and a
-// tenant's credentials only ever replace an earlier file of the same tenant.
+// An administrator's credentials are merged into an existing file. A tenant's credentials only ever replace an earlier
+// file of the same tenant.
 //
 // Package outfile does the writing. Before it replaces a file, it passes the old content to a guard function, which can refuse.
 package kubeconfig

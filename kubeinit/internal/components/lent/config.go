@@ -4,15 +4,7 @@
 // An installation is split in two. The operator reserves a pod range, sets the routes and stores a Config
 // in the cluster. The owner runs kubeinit's usual steps on the server, from that Config.
 //
-// Terms:
-//
-//   - The inventory lists the sites and hosts of the cluster. Lent nodes are not in the operator's inventory.
-//   - The decisions are the values that kubeinit has derived for the cluster. They include a pod block for each site, and a
-//     pod range for each node.
-//   - A lent node is either in the LAN of a site with gateways, or joins the WireGuard mesh itself (InMesh) by running meshd.
-//   - An action is a phase.Action: Observe reports what differs, Apply makes the change, Verify checks the result, and Undo
-//     rolls back. A step is an action on one host.
-//   - The journal is kubeinit's log of its changes on a host, from which it restores the server when the node leaves.
+// A lent node is either in the LAN of a site with gateways, or joins the mesh itself (InMesh) by running meshd.
 package lent
 
 import (

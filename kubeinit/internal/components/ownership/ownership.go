@@ -2,9 +2,6 @@
 // inventory. It looks only at the host's journal and files, never at API objects: an
 // administrator may delete those.
 //
-// The inventory is the operator's list of the cluster's hosts. The journal is kubeinit's log, on each host, of the steps
-// that changed that host. One run of a step is a transaction.
-//
 // A host with Kubernetes files belongs to the cluster if all of this holds. Otherwise the host has a [Conflict].
 //   - The journal shows that kubeinit ran kubeadm on the host.
 //   - The journal records no other cluster name, CA or node name than the inventory and the files have.

@@ -1,4 +1,4 @@
-// Package tenant manages the tenants of a test bed, which is a cluster that several users share for network experiments.
+// Package tenant manages the tenants of a test bed.
 // A tenant is a namespace with a quota, Pod Security and a ServiceAccount whose token is the tenant's credential.
 // Package isolation confines the network of a tenant's pods, with rules on each node.
 //

@@ -1,6 +1,5 @@
 // Package bundle creates and reads the file for air-gapped installation, which holds binaries, CNI plug-ins, systemd
-// units, container images and Debian packages. The operator creates the bundle on the workstation, which is the machine
-// that runs kubeinit.
+// units, container images and Debian packages.
 //
 // A bundle is an uncompressed tar archive, so standard tools can list it and a single file can be uploaded from it.
 // It begins with a manifest of the size and SHA-256 of each file. The files follow in the manifest's order, and a file

@@ -4,9 +4,6 @@
 // A new cluster gets whole files, from Init and Join. For a running cluster, the Amend methods edit the existing YAML.
 // They change only the settings that kubeinit manages, and report each change as a [Difference].
 //
-// The inventory is the operator's description of the cluster. A site is a location with its own LANs; the mesh connects
-// the sites over WAN links.
-//
 // The secrets, which are bootstrap tokens and the certificate key, are passed in these files and never as arguments.
 // "kubeadm init", "kubeadm join", "kubeadm token create" and "kubeadm init phase upload-certs --upload-certs" all read
 // them with --config.

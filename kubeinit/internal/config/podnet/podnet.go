@@ -7,11 +7,6 @@
 // of pod addresses for the whole site. Traffic to a node that the sender does not know yet also goes through the
 // gateway. A node that is itself a member of the mesh announces its own pods, and has a [Filter].
 //
-// The mesh is the WireGuard network between the sites, and meshd is its daemon. Pod addresses have three levels: the
-// cluster's supernet holds a block for each site, and a block holds a range for each node.
-// The inventory is the operator's list of sites and hosts, and plan.Decisions has the addresses that kubeinit has
-// assigned to them. A lent node is a worker that its owner installs with an invitation; the cluster's inventory omits it.
-//
 //	pod ── pmpods0 (bridge) ── node ──┬── LAN ── node of the same site
 //	                                  └── gateway of the site ═ mesh ═ gateway ── node
 //

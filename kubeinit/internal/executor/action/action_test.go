@@ -158,7 +158,8 @@ var cases = []struct {
 		action.Sysctl{Name: "k8s", Values: map[string]string{"net.ipv4.ip_forward": "1", "net.ipv4.tcp_rmem": "1 2 3", "vm.x": "1"}},
 		[]phase.Change{{
 			What: "file /etc/sysctl.d/zz-kubeinit-k8s.conf",
-			To:   "@@ -0,0 +1,4 @@\n+# written by kubeinit; changes are overwritten\n+net.ipv4.ip_forward = 1\n+net.ipv4.tcp_rmem = 1 2 3\n+vm.x = 1",
+			To: "@@ -0,0 +1,4 @@\n+# written by kubeinit; changes are overwritten\n" +
+				"+net.ipv4.ip_forward = 1\n+net.ipv4.tcp_rmem = 1 2 3\n+vm.x = 1",
 		}},
 	},
 	{

@@ -1,8 +1,5 @@
 // Package action implements the kinds of changes that kubeinit's steps make.
 //
-// A step is one action on one host. The journal is kubeinit's log, on each host, of the previous state of everything
-// that a step changes. A rollback restores the journal's entries in reverse order.
-//
 // Each action is a struct that describes a desired state, and implements phase.Action:
 //
 //	Observe  returns the necessary changes, and changes nothing; a plan shows these changes to the operator

@@ -10,7 +10,6 @@
 // RunUnit runs a long command as a systemd unit, which outlives the connection.
 //
 // The package uses these terms:
-//   - The inventory is the operator's file that lists the hosts, with the SSH settings of each host.
 //   - The built-in client is golang.org/x/crypto/ssh. It is used if there is no ssh in PATH, or on request.
 //   - The preamble is a short shell script that SSH and Local run before each command. It prints a line with a random
 //     word, the mark, and with the command's process group. That line shows that the login shell and sudo have succeeded,

@@ -1,9 +1,6 @@
 // Package journal keeps a write-ahead log of kubeinit's changes on each host. With the journal, any workstation can
 // resume an interrupted run or roll the host back.
 //
-// kubeinit configures a host in steps, such as writing a file or installing packages. The code of a step is its action
-// (see package phase). A rollback restores the state before a step, and "kubeinit reset" rolls back a whole host.
-//
 // The journal is an append-only file of JSON lines. A transaction is one run of a step that changed the host. Its
 // lines are, in this order:
 //

@@ -1,16 +1,7 @@
 // Package phase defines the steps that build a cluster. It runs the steps in the order of their dependencies, in
 // parallel where possible, and rolls them back after a failure.
 //
-// These terms are used throughout the package:
-//
-//	action       code that brings one resource of a host, such as a file or a unit, to a desired state
-//	step         an action on one host; its ID has the form phase/host/name
-//	phase        a named group of steps, such as "prepare"; only Step.Needs orders the steps of different hosts
-//	plan         the changes that the steps would make, found by inspecting the hosts
-//	run          one call of Executor.Apply, which makes the changes
-//	journal      the log on each host in which a step saves the previous state before it changes anything
-//	transaction  the journal's record of one execution of a step; it begins with an intent and ends with a done line
-//	inventory    the operator's file that describes the cluster and names its hosts
+// A phase is a named group of steps, such as "prepare". Only Step.Needs orders the steps of different hosts.
 package phase
 
 import (

@@ -1,7 +1,7 @@
 // Package draft proposes a first inventory for some machines. It is a pure function of what was observed on them.
 //
-// The inventory is the YAML file that describes a cluster. In a draft, every machine joins the WireGuard mesh itself,
-// and gets its node address from the mesh. So a draft needs no gateways, only address ranges that no machine uses yet.
+// In a draft, every machine joins the mesh itself, and gets its node address from the mesh. So a draft needs no gateways,
+// only address ranges that no machine uses yet.
 package draft
 
 import (

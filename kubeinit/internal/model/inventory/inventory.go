@@ -6,16 +6,10 @@
 //
 // These terms are used throughout the package:
 //
-//	mesh          the WireGuard network between the sites; its daemon is meshd
-//	site          a place with its own LANs, which gateways usually connect to the mesh
-//	member        a host that runs meshd itself, because its site has no gateway (MeshNode)
-//	node          a host that joins Kubernetes: a control plane or a worker
-//	pod supernet  all pod addresses; it holds a pod block for each site, and a block holds a range for each node
-//	second        the address family that a dual-stack inventory lists second
-//	tenant        a user of the shared test bed, whose pods are isolated
-//	fault         an error in the file; a warning has the same form, and does not make Parse fail
-//	field         the path of a value in the file, such as "hosts[2].ssh.jump"
-//	want          the part of a fault that says what would be right
+//	second  the address family that a dual-stack inventory lists second
+//	fault   an error in the file; a warning has the same form, and does not make Parse fail
+//	field   the path of a value in the file, such as "hosts[2].ssh.jump"
+//	want    the part of a fault that says what would be right
 //
 // The parser and the checker record their findings with Fault(field, problem, want) and Warn. One mistake should cause
 // only one fault, so a check is skipped if a field that it reads already has a fault. Three methods describe a field:

@@ -4,19 +4,11 @@
 // Decisions are made once, and are an input of the next Decide. That call keeps them, adds what new hosts need, and
 // warns if a new measurement contradicts them. All functions are pure: they use no clock, no files and no network.
 //
-// Pod addresses have three levels: the cluster's pod supernet holds a block for each site, and a block holds a range
-// for each node.
-//
 // These terms are used throughout the package:
 //
-//	inventory  the operator's file that describes the cluster's sites and hosts
-//	earlier    the Decisions of the existing cluster; nil for a new cluster
-//	redecide   the operator's request to replace the earlier measured values, such as etcd's timers and the MTU
-//	verdict    the result of a check, with a reason and a fix; a refusal forbids applying the decisions
-//	mesh       the WireGuard network between the sites; its daemon is meshd
-//	member     a host that joins the mesh itself, because its site has no gateway
-//	lent node  a worker that is not in the inventory; its owner installs it with an invitation
-//	source     where the Kubernetes programs come from: they are preinstalled, or a bundle or a repository offers them
+//	earlier   the Decisions of the existing cluster; nil for a new cluster
+//	redecide  the operator's request to replace the earlier measured values, such as etcd's timers and the MTU
+//	verdict   the result of a check, with a reason and a fix; a refusal forbids applying the decisions
 //
 // One call of Decide works on a decider. Its methods read the inventory (inv), the measurements (observed) and the
 // earlier decisions. They write the new decisions to out, and add verdicts with refuse and warn.

@@ -15,7 +15,7 @@ type Change struct {
 	Destroys string `json:"destroys,omitempty"`
 }
 
-// Step lists the changes that one step would make. A step is one action on one host, such as writing a file.
+// Step lists the changes that one step would make.
 type Step struct {
 	ID      string   `json:"id"` // phase/host/name
 	Changes []Change `json:"changes,omitempty"`

@@ -28,7 +28,7 @@
 //
 // # Which servers there are
 //
-// The configuration lists the servers of the inventory, the operator's file that describes the cluster. On nodes, Learn
+// The configuration lists the servers of the inventory. On nodes, Learn
 // adds the cluster's other servers, once a minute and in a separate process. The proxy therefore keeps working with an
 // old configuration, even if all servers in it have been replaced. The learned servers are stored in a file, and survive
 // a restart. A host that is not a node has no credentials for the API. It uses only its configuration, which kubeinit

@@ -12,6 +12,5 @@
 // the addresses that the same tenant has on other nodes; without it, new pods elsewhere are unreachable. The addresses
 // are exchanged in annotations of the Nodes, because a node must not be able to read the pods of other nodes.
 //
-// A tenant is a user of a shared cluster, and owns one namespace. A site is a location of the cluster, with its own LAN.
 // A sandbox is the container runtime's name for the network namespace of one pod.
 package isolation

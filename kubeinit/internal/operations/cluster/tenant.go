@@ -20,9 +20,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 )
 
-// TenantGrant gives a tenant its limits, its lifetime and its kubeconfig. A tenant is a user of a test bed, which is a
-// cluster that several users share for experiments. Each tenant has one namespace, with limits on its resources, and
-// reaches the API with a token that expires.
+// TenantGrant gives a tenant its limits, its lifetime and its kubeconfig.
 type TenantGrant struct {
 	File   string // the path of the inventory
 	Out    string // the file of the kubeconfig; empty means NAME.kubeconfig

@@ -3,24 +3,8 @@
 // certs, encryption and verify contribute their own steps and actions.
 //
 // A step has an ID of the form phase/host/name, and lists the IDs of the steps that it waits for (phase.Step.Needs).
-// Most methods of Builder only add steps. The executor later calls the action of each step: Observe returns the changes that
-// are still needed, Apply makes those changes, Verify checks the result, and Undo rolls the step back.
-// A plan calls only Observe, and shows the changes to the operator.
-//
-// Terms:
-//
-//   - The inventory is the file that lists the cluster's sites and hosts, and the settings of the cluster.
-//   - The decisions (plan.Decisions) are the values that kubeinit has chosen from the inventory and from its measurements,
-//     such as the pod ranges and etcd's timers. The control planes store the decisions.
-//   - The first control plane is the host that runs kubeadm init. Steps that only use the API are usually assigned to it.
-//   - The journal is a write-ahead log on each host, from which a later run can resume or roll back. A transaction is one run
-//     of a step that changes the host. Through a journal.Intent, the action saves the state that a rollback restores.
-//   - A run is one execution of the steps. A skipped host is a host of the inventory that the run does not change.
-//   - The bundle is an archive with the binaries, units and images for an air-gapped installation.
-//   - A lent server or node is a worker that its owner installs, without giving SSH access to the cluster's operator
-//     (package lent). The owner gets the settings and the credentials for that in an invitation.
-//   - The test bed is an optional add-on that emulates a network of sites, which a Planet resource describes. Its users are
-//     tenants, each with a namespace whose pods are isolated. Its program planet-agent runs on each node.
+// Most methods of Builder only add steps, whose actions the executor calls later. Steps that only use the API are usually
+// assigned to the first control plane.
 package steps
 
 import (

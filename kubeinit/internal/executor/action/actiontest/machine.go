@@ -1,8 +1,7 @@
 // Package actiontest has an in-memory machine that simulates the few commands that actions use. Tests apply actions to
 // the machine, kill it between any two calls, and compare snapshots from before and after.
 //
-// An action is a change that kubeinit makes on a host (package action). A call is one use of a method of host.Host, such
-// as Run or WriteFile. The journal is the file on the host to which an action appends the state before each change.
+// A call is one use of a method of host.Host, such as Run or WriteFile.
 package actiontest
 
 import (

@@ -1,10 +1,7 @@
 // Package firewall derives the rules that a cluster needs from its inventory, for nftables, iptables, ufw, firewalld and VyOS.
 // The package only produces text; the administrator applies the rules.
 //
-// The inventory is the file that lists the sites and the hosts of a cluster. A site reaches the other sites through its
-// gateways. In a site with "mesh: node" there is no gateway, and each host is itself a member of the WireGuard mesh.
-// The pod supernet is the prefix that contains the addresses of all pods. A Service, in this package, is a TCP port of a
-// cluster component such as etcd, and not a Kubernetes Service.
+// A Service, in this package, is a TCP port of a cluster component such as etcd, and not a Kubernetes Service.
 package firewall
 
 import (

@@ -9,7 +9,7 @@
 //
 // A peer is another agent of the Group, and agents identify each other by their index in the Group. The probe port is the
 // UDP port on which an agent exchanges datagrams with its peers. A job is one measurement that the coordinator requests,
-// and a run is the series of datagrams of one job. A pod range is the prefix from which a node's pods get their addresses.
+// and a run is the series of datagrams of one job.
 //
 // An agent is not trusted. A compromised agent can falsify the results of its own pairs, but cannot stall the other
 // agents, and its replies are bounded in length, number and value.
