@@ -176,7 +176,7 @@ func (a *Admissions) Update(c *conf.Config) (revoked bool) {
 	return revoked
 }
 
-// termsOf describes an OpenVPN entry. The terms are stored, so the text for the entries of 0.5.0 must not change.
+// termsOf describes an OpenVPN entry. The terms are stored, so the text for an unchanged entry must stay the same.
 func termsOf(o *conf.OpenVPN) string {
 	switch {
 	case !o.InPlace():
