@@ -164,7 +164,7 @@ func (a *attacker) pathTo(id trust.GatewayID) (via.Path, bool) {
 // draft is the record that an honest gateway with these keys would publish.
 func (a *attacker) draft(sequence uint64) record.Record {
 	r := record.Record{
-		Chain: a.chain, Sequence: sequence, Software: "hostile",
+		Chain: a.chain, Sequence: sequence, Software: "hostile", Capabilities: record.Abilities,
 		WireGuard: trust.ExchangeKey(a.wg.PublicKey().Bytes()), Link: trust.ExchangeKey(a.link.PublicKey().Bytes()),
 	}
 	if a.addr.IsValid() {

@@ -7,6 +7,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/overlay/internal/admission/ca"
 	"github.com/planetmesh/planetmesh/overlay/internal/admission/membership"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
 )
 
 // Errors of Issuer, Mesh.Ticket and Mesh.WidenGrant. Test with errors.Is.
@@ -19,6 +20,9 @@ var (
 
 	// ErrRemovesItself says that a revocation would include the issuer that signs it.
 	ErrRemovesItself = membership.ErrRevokesItself
+
+	// ErrOldGateway says that a change is refused, because a gateway that must follow it runs a release before 0.6.0.
+	ErrOldGateway = peers.ErrOldGateway
 )
 
 // Issuer is the intermediate CA of a gateway that has an issuing key. It lists and revokes certificates, grants and
@@ -164,8 +168,7 @@ type WidenRequest struct {
 	Site string
 	// Prefixes are what the member may announce in addition. A prefix replaces the granted prefixes that it covers.
 	Prefixes []netip.Prefix
-	// Roles are refused while an issuer of the organisation runs release 0.3.0 or an earlier one.
-	Roles Roles
+	Roles    Roles
 }
 
 func (r WidenRequest) internal() ca.WidenRequest {

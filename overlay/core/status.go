@@ -54,7 +54,9 @@ const StatusVersion = 1
 
 // Status returns a snapshot of this gateway's view of the mesh.
 func (m *Mesh) Status() Status {
-	m.checkPathRules() // updates a warning, so it precedes the reading of the warnings
+	// These calls update warnings, so they precede the reading of the warnings.
+	m.checkPathRules()
+	m.registry.WarnOfOldGateways()
 	s := Status{
 		Version:  StatusVersion,
 		Time:     m.self.Now(),

@@ -2,10 +2,12 @@ package core
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/admission/ca"
 	"github.com/planetmesh/planetmesh/overlay/internal/admission/membership"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 )
 
 // Errors of Trust. Test with errors.Is.
@@ -55,6 +57,13 @@ func (t *Trust) AddIssuer(ctx context.Context, gateway string) error {
 		return err
 	}
 	return t.m.acl.AddSigner(gateway)
+}
+
+// CheckRemoval returns ErrOldGateway if a gateway that stays after a removal may go on accepting the removed keys.
+func (t *Trust) CheckRemoval(removed []Member) error {
+	return t.m.registry.CheckReleases(func(r *record.Record) bool {
+		return !slices.ContainsFunc(removed, func(m Member) bool { return m.ID == r.ID.String() })
+	})
 }
 
 // Rotate replaces this gateway's identity, link and WireGuard keys. Its ID and overlay address change, and the tickets

@@ -20,6 +20,7 @@ func (m *Mesh) upkeep(ctx context.Context) error {
 		if m.registry.Expire() {
 			m.saver.Stale.Fire() // schedules a write of the state, which is not urgent
 		}
+		m.registry.WarnOfOldGateways()
 		m.publisher.CheckMembership()
 		m.reconciler.Trigger()
 		next = nil // the loop starts a new period when the rest of this pass is done

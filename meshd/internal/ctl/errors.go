@@ -81,7 +81,8 @@ func statusOf(err error) int {
 	switch {
 	case errors.Is(err, core.ErrUnknownGateway), errors.Is(err, core.ErrUnknownTicket), errors.Is(err, routeset.ErrUnknown):
 		return http.StatusNotFound
-	case errors.Is(err, core.ErrNoStandby), errors.Is(err, core.ErrRemovesItself), errors.Is(err, core.ErrTicketUsed):
+	case errors.Is(err, core.ErrNoStandby), errors.Is(err, core.ErrRemovesItself), errors.Is(err, core.ErrTicketUsed),
+		errors.Is(err, core.ErrOldGateway):
 		return http.StatusConflict
 	case errors.Is(err, core.ErrImpairment), errors.Is(err, core.ErrInvalidFlow), errors.Is(err, core.ErrTicketRequest):
 		return http.StatusBadRequest

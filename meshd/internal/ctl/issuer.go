@@ -12,6 +12,8 @@ type Listing struct {
 	Version int                 `json:"version"`
 	Members []core.Member       `json:"members,omitzero"`
 	Tickets []core.TicketStatus `json:"tickets,omitzero"`
+	// Warning, in the plan of a removal, names the remaining gateways that may not enforce the removal.
+	Warning string `json:"warning,omitempty"`
 }
 
 // listing calls list with the issuer of this gateway, and returns the result as a Listing. It fails on a gateway that is no
@@ -22,7 +24,7 @@ func (s *Server) listing(list func(*core.Issuer) (core.Removal, error)) (Listing
 		return Listing{}, err
 	}
 	out, err := list(issuer)
-	return Listing{Version, out.Members, out.Tickets}, err
+	return Listing{Version: Version, Members: out.Members, Tickets: out.Tickets}, err
 }
 
 func (s *Server) listGrants(_ context.Context, _ None) (Listing, error) {
@@ -42,7 +44,14 @@ func (s *Server) cancelTicket(_ context.Context, id Name) (Listing, error) {
 
 // planRemoval is a dry run of removeMember: it lists what would be revoked. name is a gateway or a site.
 func (s *Server) planRemoval(_ context.Context, name Name) (Listing, error) {
-	return s.listing(func(i *core.Issuer) (core.Removal, error) { return i.Removal(string(name)) })
+	plan, err := s.listing(func(i *core.Issuer) (core.Removal, error) { return i.Removal(string(name)) })
+	if err != nil {
+		return Listing{}, err
+	}
+	if old := s.Trust.CheckRemoval(plan.Members); old != nil {
+		plan.Warning = old.Error()
+	}
+	return plan, nil
 }
 
 func (s *Server) removeMember(_ context.Context, name Name) (Listing, error) {

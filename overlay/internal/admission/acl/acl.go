@@ -101,6 +101,9 @@ func (s *Service) Set(text string, confirmWithin time.Duration) error {
 	if err := s.cfg.Registry.PolicyMissing(); err != nil && s.cfg.Registry.SignerList().HasDocument() {
 		return fmt.Errorf("the default and the imports here may be outdated, so use meshd apply: %w", err)
 	}
+	if err := s.cfg.Registry.CheckReleases(s.cfg.Registry.SameOrganisation); err != nil {
+		return err
+	}
 	signed, _, err := s.check(context.Background(), declared.Source{File: "policy", ACLLine: 1}, text, s.cfg.Registry.Boundary(), nil)
 	if err != nil {
 		return err

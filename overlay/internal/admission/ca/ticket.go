@@ -185,6 +185,11 @@ func (i *Issuer) checkAndNameTicketLocked(entry *ledgerTicket, now time.Time) er
 	if entry.Gateway == "" {
 		entry.Gateway = i.freeNameLocked(entry.Site, now)
 	}
+	if entry.Ephemeral || entry.Pooled || len(entry.Roles) > 0 {
+		if err := i.checkIssuerReleases(); err != nil {
+			return err
+		}
+	}
 	return cmp.Or(i.checkAdmissionLocked(entry, now), i.checkRolesLocked(nil, entry.Roles, now))
 }
 

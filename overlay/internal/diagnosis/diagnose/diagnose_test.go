@@ -91,7 +91,6 @@ func newMesh(t *testing.T) []*gateway {
 		})
 		all, records = append(all, g), append(records, l.Gateway.Record(func(r *record.Record) {
 			r.Routes = []record.Route{{Prefix: netip.MustParsePrefix(prefix)}}
-			r.Capabilities |= record.ExtendedACL
 		}))
 	}
 	for i, g := range all[1:] {

@@ -4,50 +4,18 @@ package record
 // docs/dev/protocol.md lists the bits by number.
 type Capabilities uint64
 
-// The abilities of a release. A gateway that lacks one of these bits runs an earlier release.
+// Abilities has the bits that every gateway sets. This release only tests whether a peer is older than 0.6.0, but
+// a peer of 0.6.0 tests each bit, and would do without the feature behind a missing bit.
+const Abilities Capabilities = 1<<2 | 1<<3 | 1<<4 | 1<<6 | 1<<7 | 1<<8 | 1<<9 | 1<<12 | 1<<14 | 1<<18 | 1<<21 | 1<<24 | 1<<25 |
+	1<<28 | 1<<29 | 1<<43 | FollowsDocument | 1<<48 | ReportsReachable
+
+// The abilities that tell which release has signed a record.
 const (
-	// Since 0.2.0:
-
-	Reassembles    Capabilities = 1 << 2 // reassembles fragmented packets
-	Rests          Capabilities = 1 << 3 // tolerates infrequent probes on an idle path
-	Recovers       Capabilities = 1 << 4 // renews at any issuer, and accepts new epochs while it runs
-	EnforcesACL    Capabilities = 1 << 6 // follows the policy of its organisation
-	ReportsFailure Capabilities = 1 << 7 // as a standby, reports the failure of the active gateway to all peers
-
-	// Since 0.3.0:
-
-	Tombstones     Capabilities = 1 << 8  // keeps trust.RevocationQuota revocations, and replicates its issuer database in pages
-	ReportsDefects Capabilities = 1 << 9  // answers framed probes, follows defects in replies, tries both preshared keys if in doubt
-	RenewsPooled   Capabilities = 1 << 12 // as an issuer, keeps Ephemeral and Address of a certificate when it renews
-	KnowsMetered   Capabilities = 1 << 14 // sends and expects few probes on an idle path if either end is Metered
-
-	// Since 0.4.0:
-
-	RenewsRoles     Capabilities = 1 << 18 // as an issuer, keeps the roles of a certificate when it renews
-	CopiesAllFlows  Capabilities = 1 << 21 // hands over conntrack entries whatever their ports
-	RelayData       Capabilities = 1 << 24 // accepts relayed transport messages whose seal leaves out the payload
-	ComparesDigests Capabilities = 1 << 28 // compares records in buckets, and reads digests of up to 4 MiB
-	KnowsLeaves     Capabilities = 1 << 29 // accepts the certificates of leaves, and sessions with them
-
-	// Since 0.5.0:
-
-	SharesDomains   Capabilities = 1 << 43 // as an issuer, keeps a domain that several sites are granted
-	FollowsDocument Capabilities = 1 << 44 // follows signer lists, revoked issuing keys and the imports of its organisation
-	ExtendedACL     Capabilities = 1 << 48 // enforces outbound rules, the destinations internet and dns, and the holders of prefixes
-
-	// Since 0.6.0:
-
-	ReportsReachable Capabilities = 1 << 58 // tells a peer whether a program answers its probes
+	FollowsDocument  Capabilities = 1 << 44 // only tested in the stored record of this gateway's last run
+	ReportsReachable Capabilities = 1 << 58 // missing before 0.6.0
 )
 
-// Abilities has the bits that every gateway of this release sets.
-const Abilities = Reassembles | Rests | Recovers | EnforcesACL | ReportsFailure |
-	Tombstones | ReportsDefects | RenewsPooled | KnowsMetered |
-	RenewsRoles | CopiesAllFlows | RelayData | ComparesDigests | KnowsLeaves |
-	SharesDomains | FollowsDocument | ExtendedACL |
-	ReportsReachable
-
-// The settings, which follow from a gateway's configuration and platform. A release from before a bit never sets that bit.
+// The settings, which follow from a gateway's configuration and platform.
 const (
 	CarriesData     Capabilities = 1 << 0  // has a device for packets
 	Relays          Capabilities = 1 << 1  // forwards for others
@@ -56,7 +24,6 @@ const (
 	Metered         Capabilities = 1 << 15 // has an uplink that is paid by volume
 	Standalone      Capabilities = 1 << 16 // is not connected to the networks of its site, and reaches them through the mesh
 	HasLocalACL     Capabilities = 1 << 20 // enforces local rules or the strict default beside the signed ACL
-	PipelinesDNS    Capabilities = 1 << 25 // answers DNS queries on a stream of type 7
 	HasExitNode     Capabilities = 1 << 35 // sends the internet traffic of its site to an exit node
 	Strict          Capabilities = 1 << 45 // denies other organisations by default, and announces later grants only if told to
 	HasLocalAllow   Capabilities = 1 << 46 // has a local allow rule

@@ -302,7 +302,6 @@ func (p *Publisher) Draft() record.Record {
 		r.Pools = p.cfg.Pools()
 	}
 	if p.cfg.Names != nil {
-		r.Capabilities |= record.PipelinesDNS
 		r.Names = p.cfg.Names()
 	}
 	if p.cfg.HasWarnings != nil && p.cfg.HasWarnings() {

@@ -181,6 +181,7 @@ func (g *Gateway) Record(changes ...func(*record.Record)) []byte {
 	r := record.Record{
 		Chain: g.Chain, Sequence: g.Sequence, Endpoints: []netip.AddrPort{netip.MustParseAddrPort("192.0.2.9:17946")},
 		WireGuard: trust.ExchangeKey(g.Keys.WireGuard.PublicKey().Bytes()), Link: trust.ExchangeKey(g.Keys.Link.PublicKey().Bytes()),
+		Capabilities: record.Abilities,
 	}
 	for _, change := range changes {
 		change(&r)
