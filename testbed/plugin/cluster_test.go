@@ -39,13 +39,15 @@ type fakeCluster struct {
 	problem string
 	// restarts is the number of times that agents restart during a run.
 	restarts int
-	// protocol is that of the cluster's planet-agent. Without it, the agent is of release 0.3.0.
+	// protocol and revision are those of the cluster's planet-agent.
 	protocol string
 	revision int
 	// length is how long the pods run; 0 means two seconds.
 	length time.Duration
 	// streamed, if not nil, returns what the files of a pod have at the beginning of its stream.
 	streamed func(pod string) map[string]string
+	// lastFrame, if not empty, names the file of a further frame at the end of each stream.
+	lastFrame string
 	// ready pods have the condition Ready while they run.
 	ready bool
 	// stall is how long the pods stand still, five seconds after their streams have begun.
@@ -78,7 +80,10 @@ type fakeObject struct {
 type fields = map[string]any
 
 func newCluster() *fakeCluster {
-	return &fakeCluster{server: "https://one", imageID: "example.org/app@sha256:1111", metrics: "latency_ms,10\nlatency_ms,30\n", rtt: 100 * time.Millisecond, objects: map[string]fakeObject{}}
+	return &fakeCluster{
+		server: "https://one", protocol: sidecar.Protocol, revision: sidecar.Revision, objects: map[string]fakeObject{},
+		imageID: "example.org/app@sha256:1111", metrics: "latency_ms,10\nlatency_ms,30\n", rtt: 100 * time.Millisecond,
+	}
 }
 
 func (c *fakeCluster) Run(ctx context.Context, stdin io.Reader, out io.Writer, args ...string) (string, error) {
@@ -297,5 +302,8 @@ func (c *fakeCluster) record(pod string, in io.Reader, out io.Writer) error {
 		_ = json.NewEncoder(&journal).Encode(sidecar.Entry{Time: time.Now(), Awake: &sidecar.Awake{Since: stalled.Add(c.stall), ToEnd: true}})
 	}
 	send(sidecar.JournalFile, len(files[sidecar.JournalFile]), journal.String())
+	if c.lastFrame != "" {
+		send(c.lastFrame, 0, "{}")
+	}
 	return nil
 }

@@ -81,9 +81,8 @@ func (l *localImages) load(file string, e *manifest.Experiment, replay bool) err
 			return cli.Usage(fmt.Errorf("--image: spec.images has no image %q", name))
 		}
 	}
-	// From version v1alpha4 on, an experiment can have a project in place of images, and the archive always has the project.
-	// The flag is then accepted without an effect.
-	if l.archive && len(e.Images) == 0 && !e.IsAtLeast(manifest.V1alpha4) {
+	// An archive always has the project, so the flag is accepted for an experiment that may have one in place of images.
+	if l.archive && len(e.Images) == 0 && !e.HasProject {
 		return cli.Usage(errors.New("--archive-images: the experiment has no spec.images"))
 	}
 	for _, name := range slices.Sorted(maps.Keys(e.Images)) {

@@ -2,8 +2,6 @@ package plugin
 
 import (
 	"testing"
-
-	"github.com/planetmesh/planetmesh/testbed/sidecar"
 )
 
 func TestNewWritesAValidExperimentAndOverwritesNothing(t *testing.T) {
@@ -28,7 +26,5 @@ func TestNewWritesAValidExperimentAndOverwritesNothing(t *testing.T) {
 	mustExit(t.Context(), t, nil, 2, "run own.yaml --backend docker", "local or cluster")
 	mustExit(t.Context(), t, nil, 2, "run own.yaml --backend local -n tenant", "--backend cluster")
 	c := newCluster()
-	c.protocol = sidecar.Protocol
-	c.revision = sidecar.Revision
 	mustExit(t.Context(), t, c, 1, "run own.yaml", "a cluster cannot run")
 }

@@ -14,7 +14,6 @@ import (
 	"github.com/planetmesh/planetmesh/testbed/plugin/manifest"
 	"github.com/planetmesh/planetmesh/testbed/plugin/results"
 	"github.com/planetmesh/planetmesh/testbed/registry"
-	"github.com/planetmesh/planetmesh/testbed/sidecar"
 )
 
 func writeFiles(t *testing.T, dir string, files map[string]string) {
@@ -96,7 +95,6 @@ func TestClusterGetsTheProjectOnItsBaseImage(t *testing.T) {
 			`"example.org/app:latest"`, "$(planet.project), command: [python3, node.py]")
 		writeFiles(t, ".", map[string]string{"test.yaml": edits.Replace(experiment), "node.py": "1", ".env": "TOKEN=1"})
 		c := &imageCluster{fakeCluster: newCluster(), store: registry.Store(t.TempDir()), address: "192.0.2.1"}
-		c.protocol, c.revision = sidecar.Protocol, sidecar.Revision
 		const run = "run test.yaml --set pods=2"
 		mustExit(t.Context(), t, c, 0, run, "uploading the image planet-project", "look like secrets: .env")
 		for _, want := range []string{`"python:3"`, `"workingDir": "/project"`, `/planet-project@sha256:`, `"unpack"`} {

@@ -1,12 +1,8 @@
 package plugin
 
 import (
-	"archive/tar"
-	"compress/gzip"
 	"fmt"
-	"io"
 	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -30,8 +26,15 @@ func commits(start time.Time) string {
 	return b.String()
 }
 
+// supervise gives the experiment's container a command, so that no run warns of a missing supervisor.
+func supervise(t *testing.T) {
+	t.Helper()
+	writeFiles(t, ".", map[string]string{"test.yaml": strings.Replace(experiment, "name: app, image", "name: app, command: [app], image", 1)})
+}
+
 func TestSummaryShowsTheTail(t *testing.T) {
 	inDirectory(t, func(t *testing.T) {
+		supervise(t)
 		c := newCluster()
 		c.metrics = strings.Repeat("latency_ms,10\n", 98) + "latency_ms,5000\nlatency_ms,5000\n"
 		if out := mustExit(t.Context(), t, c, 0, "run test.yaml --set pods=2"); !strings.Contains(out, "5000") || strings.Contains(out, "warning") {
@@ -108,6 +111,7 @@ func TestWhatIsSkippedOrSuspectIsNamed(t *testing.T) {
 		"1 of 1 pairs of pods":                                     func(c *fakeCluster) { c.rtt *= 2 },
 	} {
 		inDirectory(t, func(t *testing.T) {
+			supervise(t)
 			c := newCluster()
 			change(c)
 			if s := mustRun(t, c, "test.yaml --set pods=2 --runs 1", want); s.Results[0].Mean != 20 || s.Pairs != 1 {
@@ -158,37 +162,5 @@ func TestConfidenceIntervalsJudgeAReplay(t *testing.T) {
 		mustExit(ctx, t, cluster(), 0, "run --significant --tolerance 150 --out far "+archive)
 		mustExit(ctx, t, cluster(), 2, "run --significant --runs 1 "+archive, "at least two runs")
 		mustExit(ctx, t, cluster(), 2, "run --significant test.yaml", "for archives")
-	})
-}
-
-// Release 0.3.0 wrote testdata/0.3.0 with the fake cluster. It read the cut-off last line of "250, 250, 2" as a value.
-func TestResultsOfRelease030AreResumedAndReplayed(t *testing.T) {
-	old, err := filepath.Abs("testdata/0.3.0")
-	must(t, err)
-	inDirectory(t, func(t *testing.T) {
-		must(t, os.CopyFS("test", os.DirFS(old)))
-		f, err := os.Open("test/test.tar.gz")
-		must(t, err)
-		defer f.Close()
-		unzipped, err := gzip.NewReader(f)
-		must(t, err)
-		r := tar.NewReader(unzipped)
-		for h, err := r.Next(); err == nil; h, err = r.Next() {
-			text, err := io.ReadAll(r)
-			must(t, err)
-			must(t, os.MkdirAll(filepath.Dir(h.Name), 0o755))
-			must(t, os.WriteFile(h.Name, text, 0o644))
-		}
-		c := newCluster()
-		c.metrics = "latency_ms,250\nlatency_ms,250\nlatency_ms,2\n"
-		if s := mustRun(t, c, "test/test.tar.gz --tolerance 0.001 --significant"); len(s.Replay.Results) != 1 {
-			t.Errorf("got %+v", s.Replay)
-		}
-		c.metrics = "latency_ms,250\n"
-		if s := mustRun(t, c, "test.yaml --set pods=2 --runs 3 --out test"); s.Resumed != 2 || s.Results[0].Min != 250 {
-			t.Errorf("got %+v", s)
-		}
-		mustHave(t, "test/statistics.csv", "2,latency_ms,p50,3,250,")
-		mustHave(t, "test/warnings.csv", "has no line end")
 	})
 }

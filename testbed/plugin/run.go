@@ -161,6 +161,9 @@ func run(cmd *cobra.Command, c *connection, file string, f runFlags) error {
 // d.Records has the runs that count, and d.All also has the rejected runs. measure writes the reports even after an error,
 // so that the user can see the cause. It writes an archive only if a run counts.
 func measure(cmd *cobra.Command, r *runner.Runner, f *runFlags, usesProject bool) error {
+	if err := r.CheckAgent(); err != nil {
+		return err
+	}
 	e, d, original := r.Experiment, r.Directory, r.Original // original is the archive of a replay, or nil
 	s := summary{Name: e.Name, Directory: d.Path, Report: filepath.Join(d.Path, results.ReportFile), Resumed: len(d.Records)}
 	var abandoned []error // why the runner has given up combinations of parameters; the other runs are still reported

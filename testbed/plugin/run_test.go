@@ -235,7 +235,7 @@ func TestFailedRunKeepsItsLogsAndDoesNotCount(t *testing.T) {
 		c := newCluster()
 		c.exitCode = 7
 		mustExit(t.Context(), t, c, 1, "run test.yaml", "container app exited with code 7", "test-results/rejected/001-001.1")
-		mustHave(t, "test-results/unfinished/pods/app-0/app.log", "hello")
+		mustHave(t, "test-results/rejected/001-001.1/pods/app-0/app.log", "hello")
 		c.exitCode = 0
 		c.fail = func(args []string) error { return map[string]error{"annotate": errors.New("refused")}[args[0]] }
 		mustExit(t.Context(), t, c, 1, "run test.yaml", "annotate the pods: refused", "not done after 6s: pods: 2/2 created")

@@ -19,7 +19,7 @@ func judged(t *testing.T, keys string) *fakeCluster {
 	text := strings.NewReplacer("v1alpha1", "v1alpha2", "  runs: 2\n  timeout: 6s\n", keys, "name: app, image", "name: app, command: [app], image").Replace(experiment)
 	must(t, os.WriteFile("test.yaml", []byte(text), 0o644))
 	c := newCluster()
-	c.protocol, c.length = sidecar.Protocol, 30*time.Second
+	c.length = 30 * time.Second
 	c.ready = true
 	return c
 }
@@ -30,7 +30,6 @@ func windowed(t *testing.T, keys string) *fakeCluster {
 	c := judged(t, keys)
 	text, err := os.ReadFile("test.yaml")
 	must(t, errors.Join(err, os.WriteFile("test.yaml", bytes.ReplaceAll(text, []byte("v1alpha2"), []byte("v1alpha3")), 0o644)))
-	c.revision = sidecar.Revision
 	return c
 }
 
@@ -80,7 +79,7 @@ func TestEachFaultInvalidatesARun(t *testing.T) {
 			c.edit = func(p *planetapi.Planet, age time.Duration) { p.Metadata.Generation += int64(age / (20 * time.Second)) }
 		}},
 		{"disturbance", "app-0/app waited for a CPU for 80 %", "", func(c *fakeCluster) { c.streamed = journal(`"cpuWait": 4000000000, "period": 5000000000`) }},
-		{"disturbance", "app-0 stood still", "", func(c *fakeCluster) { c.revision, c.stall = sidecar.Revision, 8*time.Second }},
+		{"disturbance", "app-0 stood still", "", func(c *fakeCluster) { c.stall = 8 * time.Second }},
 		{"throttling", "throttled in 9 periods", "", func(c *fakeCluster) { c.streamed = journal(`"throttled": 9`) }},
 		{"exit", "OOM kill", "", func(c *fakeCluster) { c.streamed = journal(`"oomKills": 1`) }},
 		{"exit", "exited with code 2", "", func(c *fakeCluster) { c.streamed = journal(`"exit": 2`) }},
@@ -93,9 +92,7 @@ func TestEachFaultInvalidatesARun(t *testing.T) {
 			}
 		}},
 		{"event", "separated no pods", "  events: [{at: 5s, action: partition, pods: app}]\n", func(*fakeCluster) {}},
-		{"data", "invalid frame", "", func(c *fakeCluster) {
-			c.streamed = func(string) map[string]string { return map[string]string{"../../state.json": "{}"} }
-		}},
+		{"data", "invalid frame", "", func(c *fakeCluster) { c.lastFrame = "../../state.json" }},
 		{"event", "the run ended before it", "  events: [{at: 1m, action: kill, pods: app-0}]\n", func(*fakeCluster) {}},
 		{"event", "no pod wrote a sample of done", "  events: [{when: done, action: kill, pods: app}]\n", func(*fakeCluster) {}},
 		{"event", "too few pods fit it", "  events: [{at: 5s, action: kill, metric: leader}]\n", func(*fakeCluster) {}},
@@ -240,8 +237,6 @@ func TestPeriodicOneWayPartitionsGiveTheTimeToTheNextSample(t *testing.T) {
 		mustRun(t, c, "test.yaml --set pods=2")
 		mustHave(t, "test-results/events.csv", "2,1,2,1,partition,app-0 (egress)\n2,1,12,1,partition,app-0 (egress)\n")
 		mustHave(t, "test-results/samples.csv", "2,1,app-1,b,time_to_ok_ms,2,250,false\n2,1,app-1,b,time_to_ok_ms,12,750,false\n")
-		c.revision = 1
-		mustExit(t.Context(), t, c, 1, "run test.yaml --out old", "cannot run planetmesh.io/v1alpha4")
 	})
 }
 
@@ -320,24 +315,17 @@ func TestRunsOfTwoBuildsAreNotMixed(t *testing.T) {
 	})
 }
 
-func TestOlderAgentIsRefusedForTheNewVersion(t *testing.T) {
-	inDirectory(t, func(t *testing.T) {
-		judged(t, "")
-		mustExit(t.Context(), t, newCluster(), 1, "run test.yaml", "cannot run planetmesh.io/v1alpha2", "kubectl planet install")
-		text, err := os.ReadFile("test.yaml")
-		must(t, errors.Join(err, os.WriteFile("new.yaml", bytes.Replace(text, []byte("v1alpha2"), []byte("v1alpha3"), 1), 0o644)))
-		mustExit(t.Context(), t, judged(t, ""), 1, "run new.yaml", "cannot run planetmesh.io/v1alpha3")
-	})
-}
-
-func TestAgentOfRelease050RunsItsVersionAndCannotSeeStalls(t *testing.T) {
-	inDirectory(t, func(t *testing.T) {
-		c := windowed(t, "")
-		c.revision = 1
-		if s := mustRun(t, c, "test.yaml --set pods=2", "stalls of its nodes are unknown"); s.Runs != 1 {
-			t.Errorf("got %+v", s)
-		}
-	})
+func TestAnOlderAgentIsRefusedBeforeAnythingIsCreated(t *testing.T) {
+	for protocol, revision := range map[string]int{"": 0, sidecar.Protocol: sidecar.Revision - 1} {
+		inDirectory(t, func(t *testing.T) {
+			c := newCluster()
+			c.protocol, c.revision = protocol, revision
+			mustExit(t.Context(), t, c, 1, "run test.yaml", "of another release", "kubectl planet install")
+			if len(c.created) > 0 {
+				t.Errorf("created %s", c.created)
+			}
+		})
+	}
 }
 
 func TestMistakesInTheTimelineNameTheirLine(t *testing.T) {

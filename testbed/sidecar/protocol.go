@@ -12,8 +12,7 @@ import "time"
 const Protocol = "2"
 
 // Revision is the value of the key "revision" in planet-info. It counts additions to the Protocol, which older runners
-// ignore. Revision 1 has CPU waiting times, rounds of barriers, and partitions of pods.
-// Revision 2 has Entry.Awake, Control.Choice, one-way partitions, and the command unpack.
+// ignore. A runner refuses a planet-agent with a lower revision.
 const Revision = 2
 
 // RunDir is the volume that the containers of a pod share with the sidecar.

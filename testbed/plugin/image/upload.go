@@ -86,7 +86,7 @@ func awaitPod(ctx context.Context, client *kubectl.Client, id string) (netip.Add
 		case pods[0].Ready() && pods[0].Status.PodIP.IsValid():
 			return pods[0].Status.PodIP, nil
 		case pods[0].Container("images").RestartCount > 0:
-			return netip.Addr{}, cli.Hint(errors.New("planet-agent serve-images has exited"), "spec.images needs a newer planet-agent than 0.3.0; ask the cluster's operator to upgrade it")
+			return netip.Addr{}, cli.Hint(errors.New("planet-agent serve-images has exited"), "kubectl get events")
 		}
 		if err := sleep.For(ctx, 500*time.Millisecond); err != nil {
 			return netip.Addr{}, err

@@ -19,16 +19,10 @@ type Checked struct {
 }
 
 // Check validates the experiment by rendering every combination of parameters, and sums up the runs.
-//
-// A results directory resumes only with the same hash, so every release must compute the same hash for the same file.
-// A newer feature therefore enters the hash only if the experiment uses that feature.
 func (e *Experiment) Check() (c Checked, _ error) {
 	union := func(a, b []string) []string { return slices.Compact(slices.Sorted(slices.Values(append(a, b...)))) }
 	sum := sha256.New()
-	fmt.Fprintln(sum, e.Name, e.Duration)
-	if e.IsAtLeast(V1alpha4) { // this version changes the meaning of keys such as spec.duration
-		fmt.Fprintln(sum, V1alpha4)
-	}
+	e.hashHeader(sum)
 	used := map[string]bool{}
 	for _, values := range e.Combinations() {
 		// The placeholders keep the hash independent of the directory, the cluster and the namespace.
@@ -44,18 +38,7 @@ func (e *Experiment) Check() (c Checked, _ error) {
 				return c, fmt.Errorf("%s: nothing uses the parameter %s; write $(params.%[2]s) where its value belongs", e.file, p.Name)
 			}
 		}
-		fmt.Fprintf(sum, "%q%s", map[string]string(values), r.Lists())
-		if e.Judged {
-			fmt.Fprintf(sum, "%#v", r.Plan)
-		}
-		for _, w := range r.Workloads {
-			if len(w.Scrapes) > 0 || len(e.entrypoints) > 0 {
-				fmt.Fprint(sum, w.Scrapes, w.Commands)
-			}
-		}
-		if len(r.Captures) > 0 {
-			fmt.Fprint(sum, r.Captures)
-		}
+		e.hashRun(sum, values, r)
 		maps.Copy(used, r.used)
 		c.UsesHost = c.UsesHost || r.UsesHost()
 		c.HostWords = union(c.HostWords, r.commandWords(HostImage))

@@ -39,7 +39,7 @@ func (e *Experiment) resolveAction(run *Run, event timeline.Event, field string)
 	if event.Action != timeline.Partition || !selectsPods {
 		return event.Action
 	}
-	if e.IsAtLeast(V1alpha3) {
+	if e.isolatesPods {
 		return timeline.Isolate
 	}
 	run.warn("%s: %s cuts off the whole sites of its pods; with apiVersion %s, it cuts off only the pods", e.file, field, APIVersion)
@@ -93,7 +93,7 @@ func (e *Experiment) planReaders(r *yamldoc.Reader, run *Run) map[string]yamldoc
 		"events": func(n *yaml.Node, field string) {
 			r.List(n, field, "a list of events", maxEvents, func(n *yaml.Node, field string) {
 				if event := readEvent(r, n, field); !r.Broken(field) {
-					e.refuseNewerKeys(r, V1alpha4, field, "period", "direction", "timeTo")
+					e.refuseUnless(e.studyKeys, r, field, "period", "direction", "timeTo")
 					e.checkEvent(r, run, event, field)
 					event.Action = e.resolveAction(run, event, field)
 					e.checkFeasibleEvent(r, run, event, field)

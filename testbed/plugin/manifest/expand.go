@@ -113,7 +113,7 @@ func (x *expander) text(n *yaml.Node) (_ any, err error) {
 		value, ok := x.values[name]
 		if !ok {
 			err = x.errorf(n, "unknown reference %s; want $(params.NAME) with a name in spec.parameters, $(planet.image), $(planet.host), "+
-				"$(planet.namespace), $(planet.run) or, since %s, $(planet.project)", yamldoc.Short(name), V1alpha4)
+				"$(planet.namespace), $(planet.run) or, since %s, $(planet.project)", yamldoc.Short(name), v1alpha4)
 		}
 		if x.budget -= len(value); x.budget < 0 {
 			return "" // the check below reports the error

@@ -55,15 +55,6 @@ const (
 	maxValue        = 1024 // bytes of a parameter's value
 )
 
-// The versions of an Experiment, whose names sort in their order.
-const (
-	V1alpha1   = planetapi.Group + "/v1alpha1"
-	V1alpha2   = planetapi.Group + "/v1alpha2"
-	V1alpha3   = planetapi.Group + "/v1alpha3"
-	V1alpha4   = planetapi.Group + "/v1alpha4"
-	APIVersion = V1alpha4 // the current version
-)
-
 // Criterion is something that a valid run meets.
 type Criterion string
 
@@ -85,15 +76,16 @@ var Criteria = []Criterion{Planet, Delay, Loss, Throttling, Exit, Image, Event, 
 
 // Experiment is the content of an experiment file.
 type Experiment struct {
+	Rules // of Version
+
 	Name       string
-	Version    string // its apiVersion
+	Version    string // its apiVersion, for messages and reports
 	Runs       int    // for each combination of parameters
 	Parameters []Parameter
 	Timeout    time.Duration // a run fails if it takes longer than Timeout plus Duration
 	Duration   time.Duration // the length of the timeline if HasFixedLength; otherwise how long a run goes on after its Jobs
 	WarmUp     time.Duration // samples before this time of the timeline stay out of the statistics
 	Sidecar    bool          // the pods get the sidecar and supervisors
-	Judged     bool          // since v1alpha2: the timeline waits for the workload, and invalid runs do not count
 	Retries    int           // how often an invalid run is repeated
 	Accept     []Criterion   // the criteria that a run need not meet
 	Plot       Axes
@@ -228,10 +220,9 @@ func (e *Experiment) readHeader(r *yamldoc.Reader, header *yaml.Node, planetFile
 	later := func(key string) yamldoc.Key {
 		return yamldoc.Optional(key, func(n *yaml.Node, _ string) { e.plan[key] = n })
 	}
-	var version string
 	const wantName = "a name of lower-case letters, digits and hyphens"
 	mapping(
-		yamldoc.Required("apiVersion", APIVersion, yamldoc.Word(r, &version, V1alpha4, V1alpha3, V1alpha2, V1alpha1)),
+		yamldoc.Required("apiVersion", APIVersion, yamldoc.Word(r, &e.Version, v1alpha4, v1alpha3, v1alpha2, v1alpha1)),
 		yamldoc.Required("kind", "Experiment", yamldoc.Word(r, new(string), "Experiment")),
 		yamldoc.Required("metadata", "metadata: {name: NAME}", mapping(yamldoc.Required("name", wantName, r.Matched(&e.Name, wantName, isName)))),
 		yamldoc.Optional("spec", mapping(
@@ -267,14 +258,13 @@ func (e *Experiment) readHeader(r *yamldoc.Reader, header *yaml.Node, planetFile
 			)),
 		)),
 	)(header, "")
-	e.Version = version
-	e.Judged = version != V1alpha1
-	// Before v1alpha3, late packets belong to the criterion Delay. An older file that waives Delay thus waives Disturbance too.
-	if !e.IsAtLeast(V1alpha3) && e.Accepts(Delay) {
+	e.Rules = RulesOf(e.Version)
+	if !e.ownDisturbance && e.Accepts(Delay) {
 		e.Accept = append(e.Accept, Disturbance)
 	}
-	e.refuseNewerKeys(r, V1alpha2, "spec", "seed", "barriers", "events", "retries")
-	e.refuseNewerKeys(r, V1alpha4, "spec", "project", "tcp", "captures", "plot.units", "plot.predictions")
+	e.refuseUnless(e.timelineKeys, r, "spec", "seed", "barriers", "events", "retries")
+	e.refuseUnless(e.HasProject, r, "spec", "project")
+	e.refuseUnless(e.studyKeys, r, "spec", "tcp", "captures", "plot.units", "plot.predictions")
 	if e.Plot.X != "" && e.parameterIndex(e.Plot.X) < 0 {
 		r.Fault("spec.plot.x", "no parameter "+e.Plot.X, "one of spec.parameters")
 	}
@@ -296,25 +286,8 @@ func (e *Experiment) readPredictions(r *yamldoc.Reader) yamldoc.Read {
 	})
 }
 
-// IsAtLeast reports whether the experiment is of a version, or of a later version.
-func (e *Experiment) IsAtLeast(version string) bool { return e.Version >= version }
-
-// refuseNewerKeys reports a fault for each of keys that is written below field, if the experiment is older than version.
-// version is the version that has added those keys.
-func (e *Experiment) refuseNewerKeys(r *yamldoc.Reader, version, field string, keys ...string) {
-	for _, key := range keys {
-		if path := yamldoc.Join(field, key); e.Version != "" && !e.IsAtLeast(version) && r.Written(path) {
-			r.Fault(path, "this key is newer than "+e.Version, "apiVersion: "+APIVersion)
-		}
-	}
-}
-
 // HasFixedLength reports whether a run ends when its timeline reaches Duration, even if its Jobs have not finished.
-func (e *Experiment) HasFixedLength() bool { return e.IsAtLeast(V1alpha4) && e.Duration > 0 }
-
-// Revision returns the lowest revision of the sidecar's protocol (sidecar.Revision) that can run the experiment.
-// The result is 0 up to v1alpha2.
-func (e *Experiment) Revision() int { return map[string]int{V1alpha3: 1, V1alpha4: 2}[e.Version] }
+func (e *Experiment) HasFixedLength() bool { return e.fixedDuration && e.Duration > 0 }
 
 // Accepts reports whether a run need not meet a criterion.
 func (e *Experiment) Accepts(c Criterion) bool { return slices.Contains(e.Accept, c) }

@@ -28,8 +28,7 @@ func (e *Experiment) longestRun(r *Run) (end time.Duration, key string) {
 func (e *Experiment) checkFeasibleEvent(r *yamldoc.Reader, run *Run, event timeline.Event, field string) {
 	end, key := e.longestRun(run)
 	pods := len(run.concerned(event, run.Workloads...))
-	// Up to v1alpha2, an event that repeats may begin after the end of the run.
-	mustTakePlace := event.Every == 0 || e.IsAtLeast(V1alpha3)
+	mustTakePlace := event.Every == 0 || e.checksTimes
 	isolatesByNameOnly := event.Action == timeline.Isolate && event.Metric == "" && event.Site == ""
 	switch {
 	case e.Accepts(Event) || r.Broken(field):
@@ -97,7 +96,7 @@ func (r *Run) checkPodNames(list string, i int, names []string) error {
 
 // checkWarmUp refuses a warm-up that leaves nothing to measure.
 func (e *Experiment) checkWarmUp(r *Run) error {
-	if end, key := e.longestRun(r); e.IsAtLeast(V1alpha3) && e.WarmUp > 0 && e.WarmUp >= end {
+	if end, key := e.longestRun(r); e.checksTimes && e.WarmUp > 0 && e.WarmUp >= end {
 		return fmt.Errorf("%s: spec.warmUp: every run ends by %v, within the warm-up; want a shorter warm-up, or a longer %s", e.file, end, key)
 	}
 	return nil

@@ -107,8 +107,10 @@ func (e *Experiment) Render(in Input) (*Run, error) {
 		"$(planet.namespace)": in.Namespace,
 		"$(planet.run)":       strconv.Itoa(in.Repetition),
 	}}
-	if e.IsAtLeast(V1alpha4) {
+	if e.HasProject {
 		x.values["$(planet.project)"] = ProjectImage
+	}
+	if e.setsTCP {
 		r.TCP = defaultTCP()
 	}
 	for name, value := range in.Values {

@@ -121,7 +121,7 @@ func (d *Directory) analyse(dir string, r *Record, each func(*Pod, sample)) (map
 	const scraped = true
 	a.stopwatches.finish(r, func(pod int, s sample) { a.add(pod, s, scraped) })
 	profiles := a.finish()
-	if r.Verdict == Valid || !d.judged { // otherwise the run is rejected, and its statistics do not matter
+	if r.Verdict == Valid || !d.rules.Judged { // otherwise the run is rejected, and its statistics do not matter
 		r.warnOfDisturbance()
 	}
 	return profiles, nil

@@ -31,7 +31,7 @@ const (
 	runsDir        = "runs"
 	recordFile     = "run.json"
 	rejectedDir    = "rejected"   // like runsDir, for the runs that do not count
-	unfinishedDir  = "unfinished" // the current run, or a link to the last run that failed
+	unfinishedDir  = "unfinished" // the current run
 	temporaryFile  = ".new"       // where replace writes a file before it renames the file
 )
 
@@ -57,12 +57,12 @@ type Directory struct {
 	// OtherPrograms says that the pods of a replay lack programs or files that the archive has recorded.
 	OtherPrograms bool
 
-	// Begin takes these three fields from the experiment.
-	warmUp   time.Duration
-	judged   bool // since v1alpha2: invalid runs are rejected
-	windowed bool // since v1alpha3: samples after the end of a run do not count, and rates cover the whole window
-	root     *os.Root
-	lock     *os.File // the directory itself, which Open locks with flock
+	// Begin takes these two fields from the experiment.
+	warmUp time.Duration
+	rules  manifest.Rules
+
+	root *os.Root
+	lock *os.File // the directory itself, which Open locks with flock
 }
 
 // NewID returns a random label value.
@@ -169,8 +169,7 @@ func (d *Directory) Begin(e *manifest.Experiment, s State) error {
 	}
 	d.State = s
 	d.warmUp = e.WarmUp
-	d.judged = e.Judged
-	d.windowed = e.IsAtLeast(manifest.V1alpha3)
+	d.rules = e.Rules
 	for name, text := range e.Files {
 		if err := d.write(name, text); err != nil {
 			return err
@@ -246,7 +245,7 @@ func (d *Directory) Finish(r *Record) error {
 		return err
 	}
 	list := &d.Records
-	rejectedAsInvalid := r.Verdict == Invalid && d.judged
+	rejectedAsInvalid := r.Verdict == Invalid && d.rules.Judged
 	if r.Verdict == Failed || rejectedAsInvalid {
 		list = &d.Rejected
 		r.Attempt = 1
@@ -267,9 +266,6 @@ func (d *Directory) Finish(r *Record) error {
 	}
 	*list = append(*list, *r)
 	sortRecords(*list)
-	if r.Verdict == Failed { // scripts for release 0.3.0 look for the logs of a failed run in unfinishedDir
-		return d.root.Symlink(r.Dir(), unfinishedDir)
-	}
 	return nil
 }
 

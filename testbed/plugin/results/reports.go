@@ -29,7 +29,7 @@ func (d *Directory) WriteReports(e *manifest.Experiment, original *Archive) ([]s
 		return nil, err
 	}
 	warnOfMissingMetrics(d.Records)
-	if d.windowed {
+	if d.rules.WholeRunRates {
 		addZeroRates(d.Records)
 	}
 	if err := d.updateRecordFiles(); err != nil {

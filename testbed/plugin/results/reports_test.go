@@ -99,7 +99,7 @@ func TestHaltShowsInRatesAndFigures(t *testing.T) {
 		rate     float64
 		warnings int
 	}{manifest.APIVersion: {0.25, 0}, "planetmesh.io/v1alpha2": {1, 1}} {
-		e := &manifest.Experiment{Version: version, Judged: true}
+		e := &manifest.Experiment{Version: version, Rules: manifest.RulesOf(version)}
 		r := report{mustBegin(t, e), e, nil, map[string]map[string]profile{}}
 		run := mustFinish(t, r.Directory, Record{End: time.Unix(started+40, 0), Pods: []Pod{{Name: "a"}}}, func(w io.Writer, _ int) {
 			for at := range 10 {
@@ -120,7 +120,7 @@ func TestStallFlagsOnlyTheStatisticsThatItChanged(t *testing.T) {
 	meter.Add(disturbance.Probes, "a", 7, 8, 10, 10)
 	meter.Add(disturbance.CPU, "a", -5, 0, 5, 5)   // before the window
 	meter.Add(disturbance.Late, "n", 20, 21, 9, 9) // too few
-	d := mustBegin(t, &manifest.Experiment{Version: manifest.APIVersion, Judged: true})
+	d := mustBegin(t, &manifest.Experiment{Rules: manifest.RulesOf(manifest.APIVersion)})
 	run := mustFinish(t, d, Record{End: time.Unix(started+30, 0), Disturbance: meter.Report(), Pods: []Pod{{Name: "a"}}}, func(w io.Writer, _ int) {
 		for at := range 30 {
 			value := 200
@@ -281,11 +281,11 @@ func TestMetricWithoutSamplesBlamesNoMissingWarmUp(t *testing.T) {
 func TestReportOfALocalRunNamesNoKubernetes(t *testing.T) {
 	e := &manifest.Experiment{}
 	d := mustBegin(t, e)
-	mustFinish(t, d, Record{Versions: Versions{Plugin: "0.5.0"}}, nil)
+	mustFinish(t, d, Record{Versions: Versions{Plugin: "0.6.0"}}, nil)
 	_, err := d.WriteReports(e, nil)
 	must(t, err)
 	page, err := os.ReadFile(filepath.Join(d.Path, ReportFile))
-	if err != nil || !strings.Contains(string(page), ", with planet 0.5.0.") {
+	if err != nil || !strings.Contains(string(page), ", with planet 0.6.0.") {
 		t.Errorf("got %.1500s, %v", page, err)
 	}
 }

@@ -21,7 +21,7 @@ func TestTimeToTheNextSampleIgnoresTheOldLeaderAndNamesMissingTimes(t *testing.T
 		{Metric: "leader", AtSeconds: 30, Except: []string{"a"}, ForSeconds: 2},
 		{Metric: "leader", AtSeconds: 39},
 	}}
-	run = mustFinish(t, mustBegin(t, &manifest.Experiment{Version: manifest.APIVersion, Judged: true}), run, func(w io.Writer, pod int) {
+	run = mustFinish(t, mustBegin(t, &manifest.Experiment{Rules: manifest.RulesOf(manifest.APIVersion)}), run, func(w io.Writer, pod int) {
 		for _, s := range samples[pod] {
 			fmt.Fprintf(w, "leader,%v,%.3f\n", s[0], started+s[1])
 		}

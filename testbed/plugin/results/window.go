@@ -19,10 +19,10 @@ type window struct {
 }
 
 func (d *Directory) window(r *Record) window {
-	w := window{from: d.warmUp.Seconds(), cutsBefore: d.warmUp > 0 || d.judged}
+	w := window{from: d.warmUp.Seconds(), cutsBefore: d.warmUp > 0 || d.rules.Judged}
 	if !r.End.IsZero() {
 		w.to = r.End.Sub(r.origin()).Round(time.Microsecond).Seconds()
-		w.cutsAfter = d.windowed
+		w.cutsAfter = d.rules.WholeRunRates
 	}
 	return w
 }

@@ -138,7 +138,7 @@ func (w *watcher) measuredStart() time.Time {
 func (w *watcher) collectPod(ctx context.Context, m *member, samples int, out *results.Pod) (err error) {
 	if m.streamed != nil {
 		err = <-m.streamed
-	} else if w.instrumented && m.present.Load() {
+	} else if w.Experiment.Sidecar && m.present.Load() {
 		err = m.stream(ctx, w.objects)
 	}
 	if !slices.Contains(w.current, m) {

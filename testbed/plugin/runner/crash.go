@@ -55,7 +55,7 @@ func (w *watcher) reportCrashes(ctx context.Context, m *member) error {
 			w.crashes[c] = true
 			w.background.Go(func() { w.printCrash(ctx, c, what) })
 		}
-		crashLoopEndsRun := w.Experiment.IsAtLeast(manifest.V1alpha3) && !w.Experiment.Accepts(manifest.Exit)
+		crashLoopEndsRun := w.Experiment.CrashLoopEndsRun && !w.Experiment.Accepts(manifest.Exit)
 		if exits > 1 && onTimeline && crashLoopEndsRun {
 			return fmt.Errorf("%s again after its restart", what)
 		}

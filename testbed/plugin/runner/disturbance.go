@@ -43,9 +43,6 @@ func (m *member) addCPUWait(e sidecar.Entry) {
 	m.cpuWaits = append(m.cpuWaits, cpuWait{e.Container, e.Time, period, waited})
 }
 
-// stallsRevision is the first sidecar.Revision that journals when the sidecar ran.
-const stallsRevision = 2
-
 // awakePeriods returns the periods in which the pod's sidecar ran. Any other time after from is a stall of the pod.
 // from is minus infinity, unless the pod replaced another pod during the run. seconds converts a time to the timeline.
 // The stream must have ended.
@@ -107,7 +104,7 @@ func (w *watcher) judgeDisturbance(from time.Time, target rtt.Timeline, probes [
 			meter.Add(disturbance.CPU, m.name+"/"+c.container, seconds(c.end.Add(-c.period)), seconds(c.end), c.waited.Seconds(), c.period.Seconds())
 		}
 	}
-	if w.instrumented && w.Agent.Revision >= stallsRevision {
+	if w.Experiment.Sidecar {
 		for _, m := range w.current { // the criterion exit judges the deleted pods
 			expectedFrom, awake := m.awakePeriods(seconds)
 			meter.AddStalls(m.name, expectedFrom, awake)
@@ -145,7 +142,7 @@ func (w *watcher) judgeDisturbance(from time.Time, target rtt.Timeline, probes [
 // latePacketsCriterion returns the criterion that late packets miss. Since v1alpha4, that is Delay if the experiment
 // accepts Delay. Such an experiment tolerates inexact delays, and still rejects programs that waited for a CPU or stood still.
 func (w *watcher) latePacketsCriterion() manifest.Criterion {
-	if w.Experiment.IsAtLeast(manifest.V1alpha4) && w.Experiment.Accepts(manifest.Delay) {
+	if w.Experiment.DelayWaivesLatePackets && w.Experiment.Accepts(manifest.Delay) {
 		return manifest.Delay
 	}
 	return manifest.Disturbance

@@ -50,7 +50,7 @@ func (w *watcher) judgePod(m *member, out *results.Pod, measuredFrom time.Time, 
 		stopped := w.judgeContainer(m, c, measuredFrom)
 		ended := stopped || m.pod.Container(c.Name).State.Terminated != nil
 		out.Running = out.Running || !ended
-		if w.instrumented && slices.Contains(m.workload.Unsupervised, c.Name) {
+		if w.Experiment.Sidecar && slices.Contains(m.workload.Unsupervised, c.Name) {
 			w.record.Note("container %s of %s is not supervised: its CPU throttling is unknown, it was not stopped before its files were collected, "+
 				"and its log may have been rotated; a supervisor needs %s", c.Name, m.workload.Name, manifest.ToSupervise)
 		}

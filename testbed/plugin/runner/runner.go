@@ -23,7 +23,6 @@ package runner
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -81,7 +80,7 @@ func (r *Runner) Run(ctx context.Context) (causes []error, err error) {
 		return nil, nil
 	}
 	c, err := r.Backend.Describe(ctx)
-	if err := cmp.Or(err, r.checkAgent()); err != nil {
+	if err != nil {
 		return nil, err
 	}
 	c.Versions.Plugin = version.String()
@@ -174,31 +173,14 @@ func (r *Runner) runAndClean(ctx context.Context, c backend.Description, record 
 	return errors.Join(err, cleanErr)
 }
 
-// instruments reports whether the pods get supervisors and a recording sidecar: the experiment wants the sidecar, and
-// the planet-agent speaks this program's protocol.
-func (r *Runner) instruments() bool {
-	return r.Experiment.Sidecar && r.Agent.Protocol == sidecar.Protocol
-}
-
-// checkAgent refuses an experiment for which the cluster's planet-agent is too old.
-// A planet-agent with another Protocol cannot supervise programs at all, and each Revision of the protocol adds features.
-// If an older planet-agent can run the experiment, checkAgent warns of what the results will lack.
-func (r *Runner) checkAgent() error {
-	upgrade := "as an administrator: " + kubectl.PluginName() + " install --image IMAGE, or kubeinit apply"
-	supervises := r.Agent.Protocol == sidecar.Protocol
-	switch {
-	case supervises && r.Agent.Revision >= sidecar.Revision:
-		// The planet-agent is up to date.
-	case r.Experiment.Judged && !supervises, r.Agent.Revision < r.Experiment.Revision():
-		return cli.Hint(errors.New("the cluster's test bed is of another release than this program, and cannot run "+r.Experiment.Version), upgrade)
-	case supervises && r.Agent.Revision > 0:
-		r.printf("warning: the cluster's test bed is of an older release, so stalls of its nodes are unknown; upgrade it %s", upgrade)
-	case supervises:
-		r.printf("warning: the cluster's test bed is of an older release, so stalls and waits for CPUs are unknown; upgrade it %s", upgrade)
-	default:
-		r.printf("warning: the cluster's test bed is of another release, so nothing is streamed or scraped, and CPU throttling is unknown; upgrade it %s", upgrade)
+// CheckAgent refuses a cluster whose planet-agent lacks a part of this program's protocol, unless all runs are done.
+func (r *Runner) CheckAgent() error {
+	upToDate := r.Agent.Protocol == sidecar.Protocol && r.Agent.Revision >= sidecar.Revision
+	if missing, _ := r.missingRuns(); upToDate || len(missing) == 0 {
+		return nil
 	}
-	return nil
+	return cli.Hint(errors.New("the cluster's test bed is of another release than this program, and cannot run its experiments"),
+		"upgrade it as an administrator: "+kubectl.PluginName()+" install --image IMAGE, or kubeinit apply")
 }
 
 // printf prints a line of progress, which may have text from the cluster or from an archive.
@@ -232,7 +214,7 @@ func (r *Runner) runOne(ctx context.Context, c backend.Description, record resul
 		return err
 	}
 	needsStreams := len(run.Plan.Events)+len(run.Plan.Barriers) > 0
-	if needsStreams && r.instruments() && run.Pods() > r.Streams {
+	if needsStreams && r.Experiment.Sidecar && run.Pods() > r.Streams {
 		return cli.Hint(fmt.Errorf("events and barriers need a stream to each of the %d pods", run.Pods()), "raise --streams")
 	}
 	files, err := r.Directory.Start()
@@ -333,9 +315,9 @@ func (r *Runner) render(record results.Record) (*manifest.Run, error) {
 		ID: r.Directory.State.ID, Image: r.Agent.Image, Namespace: r.Backend.Target().Namespace,
 		Values: record.Parameters, Repetition: record.Repetition,
 	})
-	if err == nil && r.instruments() {
+	if err == nil && r.Experiment.Sidecar {
 		run.Instrument()
-		if r.Experiment.IsAtLeast(manifest.V1alpha4) {
+		if r.Experiment.UnbuffersOutput {
 			run.UnbufferOutput()
 		}
 	}

@@ -208,7 +208,7 @@ func (w *watcher) eventOf(asked live.Event) (e timeline.Event, _ error) {
 		return e, errors.New("the pods are not ready yet")
 	case cuts && w.run.Planet == nil:
 		return e, errors.New("a partition needs a Planet, and the experiment has none")
-	case !cuts && !w.instrumented:
+	case !cuts && !w.Experiment.Sidecar:
 		return e, errors.New("this event needs the sidecar")
 	case !cuts && e.Direction != "":
 		return e, errors.New("only a partition has a direction")

@@ -33,11 +33,10 @@ import (
 // Its state belongs to the goroutine that calls createAndWait and then collect; the watches reach it through channels.
 type watcher struct {
 	*Runner
-	run          *manifest.Run
-	record       *results.Record
-	files        *results.Files // the directory of the run
-	objects      backend.Run    // the run's objects on the back end
-	instrumented bool           // the result of Runner.instruments
+	run     *manifest.Run
+	record  *results.Record
+	files   *results.Files // the directory of the run
+	objects backend.Run    // the run's objects on the back end
 
 	members []*member // all pods that the run has had
 	current []*member // the pods that exist, in the order of the file and of their indexes
@@ -81,7 +80,7 @@ func (f failure) Unwrap() error { return f.error }
 func newWatcher(r *Runner, objects backend.Run, run *manifest.Run, record *results.Record, files *results.Files,
 	line *timeline.Timeline) *watcher {
 	return &watcher{
-		Runner: r, run: run, record: record, files: files, objects: objects, instrumented: r.instruments(),
+		Runner: r, run: run, record: record, files: files, objects: objects,
 		crashes: map[crash]bool{}, stopwatches: map[stopwatchKey]*results.Stopwatch{},
 		captures: map[*member]func(){},
 		reported: map[string]bool{}, logged: map[string]string{}, planet: planetState{network: objects, run: run, record: record}, timeline: line,
@@ -298,7 +297,7 @@ func (w *watcher) describeProgress() string {
 // and creates the Planet. It returns a failure if a pod cannot go on.
 func (w *watcher) attend(ctx, streams context.Context) error {
 	for i, m := range w.current {
-		wantsStream := w.instrumented && i < w.Streams
+		wantsStream := w.Experiment.Sidecar && i < w.Streams
 		if wantsStream && m.streamed == nil && m.present.Load() {
 			// The first message to the pod says whether its programs must wait for a start event.
 			m.updateControl(func(c *sidecar.Control) {

@@ -64,18 +64,6 @@ type Event struct {
 	TimeTo    string              // a metric; the results have the time from the event to the metric's next sample other than 0
 }
 
-// GoString returns the text that goes into the hash of an experiment. An event that uses only the fields of
-// release 0.5.0 gets the text that this release printed, and so keeps its hash.
-func (e Event) GoString() string {
-	text := fmt.Sprintf("timeline.Event{Action:%q, For:%d, After:%q, When:%q, At:%d, Every:%d, Until:%d, "+
-		"Pods:%q, Site:%q, Metric:%q, Count:%d}",
-		e.Action, e.For, e.After, e.When, e.At, e.Every, e.Until, e.Pods, e.Site, e.Metric, e.Count)
-	if e.Periodic || e.Direction != "" || e.TimeTo != "" {
-		text += fmt.Sprintf("%t %q %q", e.Periodic, e.Direction, e.TimeTo)
-	}
-	return text
-}
-
 // Pod is the state of a pod.
 type Pod struct {
 	ID, Workload, Site string
