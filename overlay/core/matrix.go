@@ -54,7 +54,7 @@ type MatrixCell struct {
 	State   CellState     `json:"state"`
 	RTT     time.Duration `json:"rttNanos,omitempty"`
 	Relayed bool          `json:"relayed,omitempty"` // through another gateway
-	// Loss is that of recent probes, 0…1. It is nil for a host, for a path that is not up, and from gateways before 0.3.0.
+	// Loss is that of recent probes, 0…1. It is nil for a host, and for a path that is not up.
 	Loss *float64 `json:"loss,omitempty"`
 }
 

@@ -11,7 +11,7 @@ import (
 )
 
 // PathRule limits the paths to some peers to one kind, direct or relayed. Without a rule, the gateway probes all paths to
-// a peer and uses the best. A rule holds for both directions, also towards older gateways. A peer that has no permitted
+// a peer and uses the best. A rule holds for both directions. A peer that has no permitted
 // path is unreachable. JSON-stable.
 type PathRule struct {
 	// To is the name of a gateway or a site, or "*" for all peers. The most specific rule applies.

@@ -44,15 +44,15 @@ type PeerStatus struct {
 	PathReason PathReason `json:"pathReason,omitempty"`
 	// Blocked says that the peer answers probes, but that every path drops all WireGuard packets, or the large packets.
 	Blocked bool `json:"blocked,omitempty"`
-	// OneWay says that the peer answers probes, and reports that it has no tunnel to this gateway. A peer of 0.5.0
-	// or older does not tell. With Blocked or OneWay, State is PeerUnreachable.
+	// OneWay says that the peer answers probes, and reports that it has no tunnel to this gateway.
+	// With Blocked or OneWay, State is PeerUnreachable.
 	OneWay bool `json:"oneWay,omitempty"`
 	// Paths are all validated paths, including the path in use.
 	Paths []PathStatus `json:"paths,omitempty"`
 
 	// Issuer says that the peer is an intermediate CA of its organisation.
 	Issuer bool `json:"issuer,omitempty"`
-	// Strict says that the peer has Config.Strict. A peer of 0.4.0 or older does not tell.
+	// Strict says that the peer has Config.Strict.
 	Strict bool `json:"strict,omitempty"`
 	// Relays says that the peer offers to relay between gateways without a direct path.
 	Relays bool `json:"relays,omitempty"`

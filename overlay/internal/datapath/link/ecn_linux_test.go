@@ -36,21 +36,21 @@ func openDevice(t *testing.T, g *gateway) <-chan byte {
 func TestECNIsSentOnlyWhereMarksArePassedOn(t *testing.T) {
 	const dscp = 46 << 2
 	for name, row := range map[string]struct {
-		relayed, oldRelay, oldPeer, oldPeerForRelay, noECNDevice, fragmented bool
-		tos, want                                                            byte
-		dropped                                                              bool
+		relayed, noECNRelay, noECNPeer, noECNSecondLeg, noECNDevice, fragmented bool
+		tos, want                                                               byte
+		dropped                                                                 bool
 	}{
 		"direct":                           {tos: dscp | udp.ECT0, want: udp.ECT0},
 		"direct, marked":                   {tos: udp.CE, want: udp.CE},
-		"old peer":                         {oldPeer: true, tos: udp.ECT1},
+		"peer without ECN":                 {noECNPeer: true, tos: udp.ECT1},
 		"fragmented":                       {fragmented: true, tos: udp.ECT0},
 		"device that discards marks":       {noECNDevice: true, tos: udp.CE, dropped: true},
 		"relayed":                          {relayed: true, tos: udp.ECT1, want: udp.ECT1},
 		"relayed, marked":                  {relayed: true, tos: udp.CE, want: udp.CE},
-		"old relay":                        {relayed: true, oldRelay: true, tos: udp.ECT0},
-		"old peer behind a relay":          {relayed: true, oldPeer: true, tos: udp.ECT0},
-		"second leg without ECN":           {relayed: true, oldPeerForRelay: true, tos: udp.ECT0},
-		"second leg without ECN, and mark": {relayed: true, oldPeerForRelay: true, tos: udp.CE, dropped: true},
+		"relay without ECN":                {relayed: true, noECNRelay: true, tos: udp.ECT0},
+		"relayed peer without ECN":         {relayed: true, noECNPeer: true, tos: udp.ECT0},
+		"second leg without ECN":           {relayed: true, noECNSecondLeg: true, tos: udp.ECT0},
+		"second leg without ECN, and mark": {relayed: true, noECNSecondLeg: true, tos: udp.CE, dropped: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			a, relay, b := newGateway(t, nil, 1), newGateway(t, nil, 2), newGateway(t, nil, 3)
@@ -69,9 +69,9 @@ func TestECNIsSentOnlyWhereMarksArePassedOn(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			announce(a, b, !row.oldPeer)
-			announce(a, relay, !row.oldRelay)
-			announce(relay, b, !row.oldPeerForRelay)
+			announce(a, b, !row.noECNPeer)
+			announce(a, relay, !row.noECNRelay)
+			announce(relay, b, !row.noECNSecondLeg)
 			if row.fragmented {
 				a.SetFragmentSize(b.own.ID, 1100)
 			}

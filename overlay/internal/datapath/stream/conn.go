@@ -208,8 +208,7 @@ func (t *Transport) serve(c *conn) {
 	}
 }
 
-// stopping is the reason with which a Transport closes its connections when Run ends. An older release does not know
-// this reason, and sees an ordinary close.
+// stopping is the reason with which a Transport closes its connections when Run ends.
 const stopping = "stopping"
 
 // isPeerStopping reports whether the peer has closed a connection because the peer is shutting down.

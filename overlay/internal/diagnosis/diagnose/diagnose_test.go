@@ -47,7 +47,6 @@ type gateway struct {
 	skew       time.Duration
 	excluded   bool
 	old        bool              // it lacks the operations of this package
-	previous   bool              // it is of release 0.3.0, which does not observe
 	silent     []trust.GatewayID // peers without a path
 	lost       []netip.Addr      // hosts that do not answer it
 	neighbours []hostnet.Neighbour
@@ -113,7 +112,7 @@ func (g *gateway) handle(ctx context.Context, from trust.GatewayID, req peerapi.
 		for _, r := range g.service.peersUp() {
 			resp.Cells = append(resp.Cells, peerapi.Cell{Gateway: r.ID.String(), State: cellUp})
 		}
-	case g.old, g.previous && req.Op != peerapi.OpTrace && req.Op != peerapi.OpTime:
+	case g.old:
 		return peerapi.ErrUnknownOp(req.Op)
 	case g.forged != nil:
 		resp.Trace = *g.forged

@@ -117,13 +117,11 @@ func TestTraceNamesMachineAndStage(t *testing.T) {
 			m[2].alter = m[1].alter
 		}, farLAN, "port-closed"},
 
-		{"a gateway of 0.3.0", "tcp", func(m []*gateway) { m[2].previous = true }, "", ""},
-		{"no reply behind a gateway of 0.3.0", "tcp", func(m []*gateway) { m[1].alter, m[2].previous = noReply, true }, unseen, "no-answer"},
-		{"a warning of a gateway of 0.3.0", "tcp", func(m []*gateway) {
-			m[1].alter, m[2].previous = noReply, true
+		{"a warning of a gateway without a packet socket", "tcp", func(m []*gateway) {
+			m[1].alter, m[2].blind = noReply, true
 			m[2].Report.Warn("foreign firewall", "x")
 		}, unseen, "far-gateway gw2 meshd doctor"},
-		{"no reply behind an older gateway", "tcp", func(m []*gateway) { m[1].alter, m[2].old = noReply, true }, unseen, "no-answer"},
+		{"no reply behind a gateway without the operation", "tcp", func(m []*gateway) { m[1].alter, m[2].old = noReply, true }, unseen, "no-answer"},
 		{"no packet socket there", "tcp", func(m []*gateway) { m[1].alter, m[2].blind = noReply, true }, unseen, "no-answer"},
 		{"no packet socket here", "tcp", func(m []*gateway) { m[1].blind = true }, "forwarding unknown gw1", ""},
 		{"no packet socket here, and no reply", "tcp", func(m []*gateway) { m[1].blind, m[1].dial = true, context.DeadlineExceeded }, "forwarding unknown gw1, " + unseen, "no-answer"},

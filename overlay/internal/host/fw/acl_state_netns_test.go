@@ -183,14 +183,14 @@ func TestDeniedSiteCannotDetectHostsWithSegmentsWithoutSYN(t *testing.T) {
 		for _, to := range hosts {
 			for _, port := range []uint16{80, 40000} {
 				if answered(t, far, to, port) {
-					t.Errorf("a segment from port %d to %s is answered; with a gateway of 0.3.0: %v", port, to, d.Policy.Unsynced)
+					t.Errorf("a segment from port %d to %s is answered; after a failover: %v", port, to, d.Policy.Unsynced)
 				}
 			}
 		}
 	}
 }
 
-func TestOutboundConnectionsSurviveAFailoverFromAnOldGateway(t *testing.T) {
+func TestOutboundConnectionsSurviveAFailoverWithoutTheirEntries(t *testing.T) {
 	if !isolated(t) {
 		return
 	}

@@ -9,8 +9,7 @@ import (
 )
 
 const (
-	// clientPorts is the lowest port that a gateway of 0.3.0 treats as a client port. Such a gateway hands over no
-	// conntrack entries of outbound connections from client ports to lower ports (docs/dev/protocol.md).
+	// clientPorts is the lowest port that is taken for a client's port: the start of Linux's ip_local_port_range.
 	clientPorts = 32768
 	// ctAssured is IPS_ASSURED of linux/netfilter/nf_conntrack_common.h: a TCP connection has had an answer other than a
 	// reset, and a further segment.
@@ -20,7 +19,7 @@ const (
 // pickUp has the rules that keep outbound TCP connections alive after a failover.
 //
 // The gateways of a site hand their conntrack entries over to each other. Some entries are missing: those of the last
-// second before a failure, or those of a gateway of 0.3.0. Without an entry, the ACL would take an outbound connection for
+// second before a failure. Without an entry, the ACL would take an outbound connection for
 // an inbound connection. These rules "pick up" such a connection: they recognise it by its ports, and allow it.
 type pickUp struct {
 	arriving, leaving [][]expr.Any // for TCP segments out of the overlay, and into the overlay

@@ -72,6 +72,6 @@ func TestDigestHasNoMemoryAddress(t *testing.T) {
 		t.Errorf("the digest is taken of %s", got)
 	}
 	if got, want := fmt.Sprint(outbound{containers: []string{"cni0"}}), "{[] [cni0] [] []}"; got != want {
-		t.Errorf("without prefixes the digest is taken of %s, want %s as in 0.4.0", got, want)
+		t.Errorf("without prefixes the digest is taken of %s, want %s", got, want)
 	}
 }

@@ -8,7 +8,7 @@ type Mark uint32
 // The marks, and the bits that they use.
 const (
 	MarkMask uint32 = 0xff << 24
-	// MarkMidstream repeats LabelMidstream, for kernels without labels. Releases up to 0.5.0 set only the mark.
+	// MarkMidstream repeats LabelMidstream, for kernels without labels.
 	MarkMidstream Mark = RouteProtocol << 24
 	// MarkInbound says that a host of the internet has opened the connection past the exit node.
 	MarkInbound Mark = (RouteProtocol + 4) << 24

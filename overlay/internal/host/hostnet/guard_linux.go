@@ -20,7 +20,7 @@ import (
 // a guard route could keep FRRouting from installing a route of its own for the same prefix.
 const (
 	guardMetric    uint32 = 255 << 24
-	minGuardMetric        = 1 << 30   // the lowest metric of any guard route: releases up to 0.2.0 have this base
+	minGuardMetric        = 1 << 30   // the lowest metric of any guard route that an earlier run may have left
 	guardHashMask         = 1<<24 - 1 // the bits of the metric that hold the hash
 )
 

@@ -38,8 +38,7 @@ type Entry struct {
 	Author
 }
 
-// Author describes the applied file that has made a change. An Author that has only Lines stands for any other command,
-// and for issuers of earlier releases.
+// Author describes the applied file that has made a change. An Author that has only Lines stands for any other command.
 type Author struct {
 	Copy       Copy     `json:"copy,omitzero"`
 	Origin     string   `json:"origin,omitempty"`     // tells apart the files of one working copy

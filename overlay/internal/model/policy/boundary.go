@@ -12,7 +12,7 @@ import (
 )
 
 // Boundary is the part of an organisation's document that applies to other organisations: the default verdict and the
-// imports. An issuer signs the Boundary as the last lines of the ACL, so that earlier releases enforce the default verdict:
+// imports. An issuer signs the Boundary as the last lines of the ACL, with the default verdict as plain rules:
 //
 //	#= document
 //	#= imports: 10.10.0.0/16@eth eth.internal@
@@ -65,7 +65,7 @@ func (b *Boundary) Append(signed, organisation string) (string, error) {
 		return signed, nil
 	}
 	signed += markDocument + b.lines(organisation)
-	_, err := Parse("the ACL with its default and imports", signed) // earlier releases apply the limits to the whole text
+	_, err := Parse("the ACL with its default and imports", signed) // gateways apply the limits to the whole text
 	return signed, err
 }
 

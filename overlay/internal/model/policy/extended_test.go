@@ -130,7 +130,7 @@ func TestNextHolderInheritsNoAllowRule(t *testing.T) {
 	check(f, true)
 }
 
-func TestOlderGatewayAdmitsNoMoreThanANewGateway(t *testing.T) {
+func TestPlainRulesAdmitNoMoreThanTheWholeText(t *testing.T) {
 	m := newMeshWithExits()
 	for seed := range uint64(100) {
 		random := rand.New(rand.NewPCG(seed, 0))
@@ -143,13 +143,13 @@ func TestOlderGatewayAdmitsNoMoreThanANewGateway(t *testing.T) {
 		signed, f := mustSign(t, text, m)
 		old := mustParse(t, strings.ReplaceAll(signed, "#", "##")) // reads no comment
 		if slices.ContainsFunc(old.Rules, Rule.Extended) {
-			t.Fatalf("seed %d: 0.4.0 cannot read %q", seed, signed)
+			t.Fatalf("seed %d: an extended rule is outside the comments of %q", seed, signed)
 		}
 		for _, from := range []string{"10.2.0.1", "10.3.0.1"} {
 			for _, to := range []string{"10.1.0.1", "198.51.100.1", "203.0.113.1"} {
 				flow := ssh(from, to)
 				if At(m.Members[0], old.Rules, m.Members).Match(flow).Allow && !At(m.Members[0], f.Rules, m.Members).Match(flow).Allow {
-					t.Errorf("seed %d: only 0.4.0 admits %v with %q", seed, flow, text)
+					t.Errorf("seed %d: only the plain rules admit %v with %q", seed, flow, text)
 				}
 			}
 		}

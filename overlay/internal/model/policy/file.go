@@ -15,8 +15,8 @@ import (
 
 // File is a parsed policy.
 //
-// An issuer signs a File in the syntax of 0.3.0, so that every release enforces the same rules. All newer syntax is in
-// comments. A line of the operator that uses newer syntax follows "#> ", and its expansion ends in " #=":
+// An issuer signs a File as plain rules, and all other syntax is in comments. Gateways store and compare that text, so
+// its form must not change. A line of the operator that is no plain rule follows "#> ", and its expansion ends in " #=":
 //
 //	#> group web = site:a, site:b
 //	allow from site:a to any tcp 443 #=
@@ -27,9 +27,8 @@ import (
 //
 // The last line of the example binds each site name to its organisation; see Bind.
 //
-// Some rules cannot be expanded into the old syntax (Rule.Extended). Such a rule follows "#= rule: ", so a gateway of
-// 0.4.0 or older skips the rule as a comment. In place of a rule that denies the internet, such a gateway gets a rule
-// for each public range.
+// Some rules cannot be expanded into plain rules (Rule.Extended). Such a rule follows "#= rule: ". After a rule that
+// denies the internet comes a plain rule for each public range.
 type File struct {
 	Name, Text string
 	Rules      []Rule
@@ -49,7 +48,7 @@ const (
 	markGenerated = " #=\n"       // ends a line that was generated from such a line
 	markSites     = "#= sites:"   // begins the line with File.Sites
 	markHolders   = "#= holders:" // begins the line with the holders of prefixes
-	markExtended  = "#= rule: "   // begins an Extended rule, which thus stays in force if an issuer of an older release edits the text
+	markExtended  = "#= rule: "   // begins an Extended rule
 )
 
 // maxMessages limits the errors and the warnings about one file.
@@ -148,7 +147,7 @@ func (f *File) noteOrganisation(r *Rule) error {
 		return nil
 	}
 	if !r.Allow {
-		// The rule denies the site name in every organisation, as it does on release 0.3.0.
+		// The rule denies the site name in every organisation.
 		f.Qualified[w.Site] = w.Organisation
 		w.Organisation = ""
 		return nil
@@ -173,7 +172,7 @@ func writeExpanded(out *strings.Builder, r Rule, words []string) {
 	}
 	write(r.To.plain())
 	if r.Inbound() && r.To.Internet && !r.Allow && !r.namesCertificate() {
-		// Older releases skip the Extended rule, so they get a deny rule for each public range.
+		// Gateways compare the signed text, so it keeps a plain deny rule for each public range.
 		for _, p := range site.Internet {
 			write(p.String())
 		}
@@ -183,7 +182,7 @@ func writeExpanded(out *strings.Builder, r Rule, words []string) {
 var errTooLong = fmt.Errorf("want %d bytes at most after the groups are expanded", MaxText)
 
 // isNewSyntax reports whether a word of a rule names a group, a certificate or a site with its organisation.
-// Release 0.3.0 cannot parse such a word.
+// A plain rule has no such word.
 func isNewSyntax(word string) bool {
 	qualifiedSite := strings.HasPrefix(word, "site:") && strings.Contains(word, "/")
 	return strings.HasPrefix(word, "group:") || strings.HasPrefix(word, "cert:") || qualifiedSite
@@ -253,7 +252,7 @@ func (f *File) Signed() (string, error) {
 }
 
 // ParseSigned is the inverse of Signed: it returns the File as the operator wrote it. If the signed text was edited,
-// for example on an issuer of 0.3.0, its comments may contradict its rules. ParseSigned then parses the text as it is.
+// its comments may contradict its rules. ParseSigned then parses the text as it is.
 func ParseSigned(name, signed string) (*File, error) {
 	plain, err := ParseFile(name, signed)
 	if err != nil {

@@ -44,7 +44,7 @@ func newMesh() Mesh {
 	}}
 }
 
-// checkSigned checks that the signed text has the same rules without its comments, and only the syntax of 0.3.0.
+// checkSigned checks that the signed text has the same rules without its comments, and only plain rules.
 func checkSigned(t *testing.T, f *File) {
 	t.Helper()
 	signed, err := f.Signed()
@@ -55,7 +55,7 @@ func checkSigned(t *testing.T, f *File) {
 	for line := range strings.Lines(signed) {
 		words := wordsOf(line)
 		if len(words) > 0 && (words[0] != "allow" && words[0] != "deny" || slices.ContainsFunc(words, isNewSyntax)) {
-			t.Fatalf("0.3.0 cannot read %q", line)
+			t.Fatalf("%q is no plain rule", line)
 		}
 		fmt.Fprintln(&plain, strings.Join(words, " "))
 	}

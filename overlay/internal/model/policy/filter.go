@@ -29,7 +29,7 @@ type Filter struct {
 	Within   []Rule                 // the rules for connections within the site; see Inside
 	Observer Observer               // may be nil
 	// Unsynced says that another gateway of the site has not handed over all its conntrack entries, because that gateway
-	// has failed, or runs 0.3.0 or older. The firewall then picks up established connections that it has no entry for.
+	// has failed. The firewall then picks up established connections that it has no entry for.
 	Unsynced bool
 	// Public is a second filter for the connections to the public addresses of an exit. It does not apply to the ports
 	// that the host forwards for the whole internet. It may be nil.

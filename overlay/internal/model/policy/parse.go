@@ -87,7 +87,7 @@ func (w Who) Named() bool { return w.Organisation != "" || w.Site != "" }
 
 func (w Who) name() string { return cmp.Or(w.Site, w.Organisation) }
 
-// plain returns w as a word of a rule. It omits the organisation of a site, because release 0.3.0 does not know that syntax.
+// plain returns w as a word of a rule. It omits the organisation of a site, which the signed text has only in comments.
 func (w Who) plain() string {
 	switch {
 	case w.Internet:
@@ -127,7 +127,7 @@ type Rule struct {
 // Inbound reports whether the gateway of the destination applies the rule to packets.
 func (r Rule) Inbound() bool { return !r.Outbound && !r.To.DNS }
 
-// Extended reports whether the rule uses a feature that gateways of 0.4.0 and older lack (record.ExtendedACL):
+// Extended reports whether the rule uses a feature that the signed text has only in comments:
 // outbound, the destinations dns and internet, or a certificate.
 func (r Rule) Extended() bool { return !r.Inbound() || r.To.Internet || r.namesCertificate() }
 

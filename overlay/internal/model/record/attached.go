@@ -34,7 +34,7 @@ func encodeAttached(list []Attached) (b []byte) {
 }
 
 // decodeAttached returns nothing for a field that is malformed or exceeds the grants. The record stays valid, because
-// older gateways ignore the field and accept the record.
+// the field is not critical, and all gateways must accept the same records.
 func decodeAttached(b []byte, grants []trust.Grant) (out []Attached) {
 	for len(b) > 0 {
 		p, rest, err := wire.CutPrefix(b)

@@ -218,7 +218,7 @@ func Decode(raw []byte) (*Record, error) {
 	r.NonZero(fieldPreviousWireGuard, rec.PreviousWireGuard[:])
 	r.NonZero(fieldPreviousLink, rec.PreviousLink[:])
 	rec.Software = string(r.Optional(fieldSoftware))
-	// The following fields are ignored if they are malformed, because older gateways accept such a record too.
+	// The following fields are ignored if they are malformed, because they are not critical.
 	if port := r.Optional(fieldTLS); len(port) == 2 {
 		rec.TLS = binary.BigEndian.Uint16(port)
 	}

@@ -17,7 +17,7 @@ type Policy struct {
 	Time       time.Time   // later than the time of the previous version
 	By         string      // the name of the issuer's gateway
 	Text       string
-	// Replaces has the versions that the issuer had before, the latest first. It is empty in a policy of 0.4.0 or older.
+	// Replaces has the versions that the issuer had before, the latest first. A stored policy may lack it.
 	Replaces []PolicyStamp
 
 	Stamp PolicyStamp // set by VerifyPolicy
@@ -125,7 +125,7 @@ func (root *Root) VerifyPolicy(raw []byte) (p Policy, _ error) {
 	p.Raw = raw
 	r.RequiredFixed(policyFieldTextHash, textHash[:])
 	for stamp := range slices.Chunk(r.Optional(policyFieldReplaces), len(PolicyStamp{})) {
-		// A truncated stamp is skipped. It is no error, because earlier releases ignore the field and accept the policy.
+		// A truncated stamp is skipped. It is no error, because the field is not critical.
 		if len(stamp) == len(PolicyStamp{}) {
 			p.Replaces = append(p.Replaces, PolicyStamp(stamp))
 		}

@@ -40,7 +40,7 @@ type Ticket struct {
 	// Site is then the name of the organisation, and Prefixes are its ranges.
 	SitePrefix string
 	Admission
-	// SeedNames are further Seeds, as "host:port". Releases up to 0.4.0 ignore them.
+	// SeedNames are further Seeds, as "host:port".
 	SeedNames []string
 	// seed returns the secret from which the ticket key is derived. It is a function, because package fmt does not call
 	// the methods of a Ticket in an unexported field of another struct. fmt then prints all fields, but cannot

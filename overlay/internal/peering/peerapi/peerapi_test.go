@@ -100,7 +100,7 @@ func TestOversizedAndMalformedRequestsAreRefused(t *testing.T) {
 	}
 }
 
-func TestWireFormatIsThatOfEarlierReleases(t *testing.T) {
+func TestWireFormatIsThatOfThePreviousRelease(t *testing.T) {
 	const impairment = `"from":"one","to":"two","link":"delay 10ms","control":true`
 	roundTrip[peerapi.Request](t, `{"op":"impair","hosts":["10.1.0.1"],"impair":{"impairments":[{`+impairment+`}],"forNanos":1,"clear":true,"all":true},`+
 		`"survey":{"probes":1},"object":"AQ==","back":true,"flow":{"from":"10.1.0.1","to":"10.2.0.1","protocol":"tcp","port":22},"carried":"Ag=="}`)
