@@ -211,8 +211,19 @@ func subset(kind, list string, all []string) ([]string, error) {
 
 // limit is how long a whole run may take. Each step has its own timeout; this one ends a run that hangs in spite of them.
 func (o options) limit() time.Duration {
-	one := upTimeout + 20*time.Second + idleFactor*o.duration
-	return 10*time.Minute + time.Duration(o.rounds*(len(o.variants)+len(o.shaped)+len(o.costed))*len(o.sections))*one
+	one := upTimeout + 20*time.Second + 30*o.duration
+	measurements := time.Duration(o.rounds * (len(o.variants) + len(o.shaped) + len(o.costed)))
+	limit := 10 * time.Minute
+	for _, s := range o.sections {
+		limit += measurements * one
+		switch s.name { // these sections also wait for all their variants together
+		case hubSection:
+			limit += hubTimeout + settlingFactor*o.duration
+		case idleSection:
+			limit += time.Duration(settlingFactor+o.rounds*idleFactor) * o.duration
+		}
+	}
+	return limit
 }
 
 // heading is the first line of a section's report.
