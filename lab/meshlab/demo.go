@@ -10,6 +10,7 @@ import (
 	"os/signal"
 	"strings"
 	"syscall"
+	"time"
 
 	"github.com/planetmesh/planetmesh/lab/netlab"
 )
@@ -55,6 +56,39 @@ func (l *Lab) Show(ctx context.Context, out io.Writer, host string, args ...stri
 	text, err := l.Meshd(ctx, host, args...)
 	fmt.Fprint(out, text)
 	return err
+}
+
+// ShowPings pings all pairs once, and prints the table. The heading begins with when, and ends with remark.
+func (l *Lab) ShowPings(ctx context.Context, out io.Writer, o netlab.PingOptions, when, remark string) (*netlab.Matrix, error) {
+	m, err := l.world.PingAll(ctx, o)
+	if err != nil {
+		return nil, err
+	}
+	Section(out, "%s: every host pings every other host %s", when, remark)
+	fmt.Fprint(out, m)
+	return m, nil
+}
+
+// ShowProgress waits until all pairs answer, and prints each change of their number.
+func (l *Lab) ShowProgress(ctx context.Context, out io.Writer, o netlab.PingOptions) (time.Duration, error) {
+	last := ""
+	_, took, err := l.WaitFull(ctx, o, func(m *netlab.Matrix, at time.Duration) {
+		if m.Ratio() != last {
+			last = m.Ratio()
+			fmt.Fprintf(out, "%5.1f s  %s pairs answer\n", at.Seconds(), last)
+		}
+	})
+	return took, err
+}
+
+// ShowConvergence waits until all pairs answer after an event, such as "the last start", and prints the table.
+// The table is measured again, because the first answers have waited for handshakes.
+func (l *Lab) ShowConvergence(ctx context.Context, out io.Writer, o netlab.PingOptions, when, event string) (*netlab.Matrix, error) {
+	took, err := l.ShowProgress(ctx, out, o)
+	if err != nil {
+		return nil, err
+	}
+	return l.ShowPings(ctx, out, o, when, fmt.Sprintf("(ms), complete %.1f s after %s", took.Seconds(), event))
 }
 
 // Tidily runs something, stops the gateways, and closes the laboratory. It

@@ -32,6 +32,9 @@ func (m *Matrix) Total() int { return len(m.Hosts) * (len(m.Hosts) - 1) }
 // Reached is the number of ordered pairs that answered.
 func (m *Matrix) Reached() int { return m.Total() - len(m.Missing()) }
 
+// Ratio returns the pairs that answered and all pairs, such as "16/56".
+func (m *Matrix) Ratio() string { return fmt.Sprintf("%d/%d", m.Reached(), m.Total()) }
+
 // Missing are the ordered pairs that did not answer, each as "from→to".
 func (m *Matrix) Missing() []string {
 	var missing []string

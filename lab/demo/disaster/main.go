@@ -86,22 +86,17 @@ func run(ctx context.Context, out io.Writer) (err error) {
 
 func (d *demo) show(ctx context.Context, world *kubelab.World) error {
 	d.world = world
-	if err := d.world.StartMesh(ctx, "acme"); err != nil {
-		return err
-	}
-	before, err := d.world.Snapshots(ctx)
+	before, err := kubeharness.StartMesh(ctx, world)
 	if err != nil {
 		return err
 	}
 	if err := harness.Steps(ctx, d.build, d.drift, d.restore, d.reset); err != nil {
 		return err
 	}
-	after, err := d.world.Snapshots(ctx)
-	if err != nil {
+	delete(before, oldPlane)
+	if d.leftovers, err = before.Leftovers(ctx, world); err != nil {
 		return err
 	}
-	delete(before, oldPlane)
-	d.leftovers = kubelab.DiffAll(before, after)
 	if d.survived < d.drifts {
 		return config.CollectLogs(ctx, world)
 	}

@@ -45,7 +45,6 @@ type demo struct {
 	kubeinit  string
 	inventory []byte
 	world     *kubelab.World
-	before    map[string]string
 	leftovers []string
 
 	ready, nodes, pods, sites, pairs, reached int
@@ -89,11 +88,8 @@ func behindOpenVPN(inventory []byte) []byte {
 
 func (d *demo) show(ctx context.Context, world *kubelab.World) error {
 	d.world = world
-	if err := d.world.StartMesh(ctx, "acme"); err != nil {
-		return err
-	}
-	var err error
-	if d.before, err = d.world.Snapshots(ctx); err != nil {
+	before, err := kubeharness.StartMesh(ctx, world)
+	if err != nil {
 		return err
 	}
 	file := filepath.Join(d.world.Operator().Home(), "cluster.yaml")
@@ -123,12 +119,8 @@ func (d *demo) show(ctx context.Context, world *kubelab.World) error {
 	if _, err := d.operate(ctx, "reset", "-f", "cluster.yaml", "--yes"); err != nil {
 		return err
 	}
-	after, err := d.world.Snapshots(ctx)
-	if err != nil {
-		return err
-	}
-	d.leftovers = kubelab.DiffAll(d.before, after)
-	return nil
+	d.leftovers, err = before.Leftovers(ctx, world)
+	return err
 }
 
 // operate shows a command of the operator, runs it and returns what it printed.

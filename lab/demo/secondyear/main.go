@@ -84,10 +84,7 @@ func run(ctx context.Context, out io.Writer) error {
 // run continues after a part has failed, because the cluster takes minutes to build.
 func (s *suite) run(ctx context.Context, world *kubelab.World) error {
 	s.World = world
-	if err := world.StartMesh(ctx, "acme"); err != nil {
-		return err
-	}
-	before, err := world.Snapshots(ctx)
+	before, err := kubeharness.StartMesh(ctx, world)
 	if err != nil {
 		return err
 	}
@@ -106,8 +103,8 @@ func (s *suite) run(ctx context.Context, world *kubelab.World) error {
 	}
 	err = errors.Join(err, s.Own(ctx, lent, "kubeinit node leave --yes"), s.Show(ctx, "kubeinit reset -f cluster.yaml --yes"), s.backupsStay(ctx))
 	_, firewallErr := s.on(ctx, "master03", removeFirewall)
-	after, snapshotErr := world.Snapshots(ctx)
-	s.leftovers = kubelab.DiffAll(before, after)
+	var snapshotErr error
+	s.leftovers, snapshotErr = before.Leftovers(ctx, world)
 	return errors.Join(err, firewallErr, snapshotErr)
 }
 

@@ -47,22 +47,18 @@ func run(ctx context.Context, meshd string, out io.Writer) error {
 	if err != nil {
 		return err
 	}
-	result := fmt.Sprintf("demo: before %s after %s", ratio(before), ratio(after))
+	result := fmt.Sprintf("demo: before %s after %s", before.Ratio(), after.Ratio())
 	return errors.Join(harness.Budget(out, "the whole demo", time.Since(began).Round(time.Millisecond), 55*time.Second),
 		harness.Conclude(out, result, leftovers), harness.Expect(result, "demo: before 16/56 after 56/56"))
 }
-
-func ratio(m *netlab.Matrix) string { return fmt.Sprintf("%d/%d", m.Reached(), m.Total()) }
 
 // connect pings all pairs, founds the mesh, and pings them again.
 func connect(ctx context.Context, lab *meshlab.Lab, out io.Writer) (before, after *netlab.Matrix, err error) {
 	world := lab.World()
 
-	meshlab.Section(out, "Before: every host pings every other host (ms, ✗ = no answer)")
-	if before, err = world.PingAll(ctx, netlab.PingOptions{}); err != nil {
+	if before, err = lab.ShowPings(ctx, out, netlab.PingOptions{}, "Before", "(ms, ✗ = no answer)"); err != nil {
 		return nil, nil, err
 	}
-	fmt.Fprint(out, before)
 
 	meshlab.Section(out, "One command founds the mesh, one ticket brings in each further site")
 	gateways := meshlab.ReferenceGateways(world.Topology())
@@ -96,19 +92,8 @@ func connect(ctx context.Context, lab *meshlab.Lab, out io.Writer) (before, afte
 	}
 
 	meshlab.Section(out, "Converging")
-	after, took, err := lab.WaitFull(ctx, netlab.PingOptions{}, func(m *netlab.Matrix, d time.Duration) {
-		fmt.Fprintf(out, "%5.1f s  %s pairs answer\n", d.Seconds(), ratio(m))
-	})
-	if err != nil {
-		return before, after, err
-	}
-	// The first answers waited for handshakes: these did not.
-	if after, err = world.PingAll(ctx, netlab.PingOptions{}); err != nil {
-		return before, after, err
-	}
-	meshlab.Section(out, "After: every host pings every other host (ms), complete %.1f s after the last start", took.Seconds())
-	fmt.Fprint(out, after)
-	return before, after, nil
+	after, err = lab.ShowConvergence(ctx, out, netlab.PingOptions{}, "After", "the last start")
+	return before, after, err
 }
 
 // tour shows the running mesh as a person would look at it.

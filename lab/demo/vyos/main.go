@@ -41,12 +41,10 @@ func run(ctx context.Context, meshd string, out io.Writer) error {
 	if err := errors.Join(d.show(ctx), world.Close()); err != nil {
 		return err
 	}
-	result := fmt.Sprintf("demo-vyos: before %s after %s failover %s", ratio(d.before), ratio(d.after), ratio(d.failover))
+	result := fmt.Sprintf("demo-vyos: before %s after %s failover %s", d.before.Ratio(), d.after.Ratio(), d.failover.Ratio())
 	return errors.Join(harness.Conclude(out, result, append(d.leftovers, world.World().Leftovers()...)),
 		harness.Expect(result, "demo-vyos: before 16/56 after 56/56 failover 56/56"))
 }
-
-func ratio(m *netlab.Matrix) string { return fmt.Sprintf("%d/%d", m.Reached(), m.Total()) }
 
 // demo is the world and what was seen in it.
 type demo struct {
@@ -92,11 +90,7 @@ func (d *demo) snapshots(ctx context.Context) (map[string]string, error) {
 
 // pingBefore pings all pairs before the mesh exists.
 func (d *demo) pingBefore(ctx context.Context) (err error) {
-	meshlab.Section(d.out, "Before: every host pings every other host (ms, ✗ = no answer)")
-	d.before, err = d.World().PingAll(ctx, meshlab.Pings())
-	if err == nil {
-		fmt.Fprint(d.out, d.before)
-	}
+	d.before, err = d.ShowPings(ctx, d.out, meshlab.Pings(), "Before", "(ms, ✗ = no answer)")
 	return err
 }
 
@@ -158,31 +152,10 @@ func withoutKeys(commands string) string {
 }
 
 // complete waits until all pairs answer.
-func (d *demo) complete(ctx context.Context) error {
+func (d *demo) complete(ctx context.Context) (err error) {
 	meshlab.Section(d.out, "Converging")
-	took, err := d.wait(ctx)
-	if err != nil {
-		return err
-	}
-	// The first answers waited for handshakes: these did not.
-	if d.after, err = d.World().PingAll(ctx, meshlab.Pings()); err != nil {
-		return err
-	}
-	meshlab.Section(d.out, "After: every host pings every other host (ms), complete %.1f s after the router's commit", took.Seconds())
-	fmt.Fprint(d.out, d.after)
-	return nil
-}
-
-// wait pings until the table is complete and shows how it grows.
-func (d *demo) wait(ctx context.Context) (time.Duration, error) {
-	last := ""
-	_, took, err := d.WaitFull(ctx, meshlab.Pings(), func(m *netlab.Matrix, at time.Duration) {
-		if r := ratio(m); r != last {
-			fmt.Fprintf(d.out, "%5.1f s  %s pairs answer\n", at.Seconds(), r)
-			last = r
-		}
-	})
-	return took, err
+	d.after, err = d.ShowConvergence(ctx, d.out, meshlab.Pings(), "After", "the router's commit")
+	return err
 }
 
 // tour shows the mesh and the router as a person would look at them.
@@ -209,20 +182,14 @@ func (d *demo) look(ctx context.Context, host, command string) error {
 }
 
 // kill kills the active gateway and waits for the failover.
-func (d *demo) kill(ctx context.Context) error {
+func (d *demo) kill(ctx context.Context) (err error) {
 	meshlab.Section(d.out, "gw30a# kill -9 $(pidof meshd)")
 	if err := d.Kill("gw30a"); err != nil {
 		return err
 	}
-	took, err := d.wait(ctx)
-	if err != nil {
+	if d.failover, err = d.ShowConvergence(ctx, d.out, meshlab.Pings(), "After the failover", "the kill"); err != nil {
 		return err
 	}
-	if d.failover, err = d.World().PingAll(ctx, meshlab.Pings()); err != nil {
-		return err
-	}
-	meshlab.Section(d.out, "After the failover: every host pings every other host (ms), complete again %.1f s after the kill", took.Seconds())
-	fmt.Fprint(d.out, d.failover)
 	meshlab.Section(d.out, "gw30: what the check script did")
 	fmt.Fprint(d.out, d.Router.TaskLog())
 	return d.look(ctx, "gw30b", "status")
@@ -240,7 +207,7 @@ func (d *demo) heal(ctx context.Context) error {
 			return fmt.Errorf("the router does not come back to gw30a: %w", ctx.Err())
 		}
 	}
-	if _, err := d.wait(ctx); err != nil {
+	if _, err := d.ShowProgress(ctx, d.out, meshlab.Pings()); err != nil {
 		return err
 	}
 	fmt.Fprintf(d.out, "the router sends through gw30a again after %.1f s\n", time.Since(start).Seconds())

@@ -48,6 +48,26 @@ func (c *Config) Run(ctx context.Context, out io.Writer, demo func(context.Conte
 	return leftovers, err
 }
 
+// Baseline is the state of the machines before a cluster is built: a snapshot for each name.
+type Baseline map[string]string
+
+// StartMesh connects the routers, and returns the state of the other machines in that mesh.
+func StartMesh(ctx context.Context, world *kubelab.World) (Baseline, error) {
+	if err := world.StartMesh(ctx, "acme"); err != nil {
+		return nil, err
+	}
+	return world.Snapshots(ctx)
+}
+
+// Leftovers returns how the machines differ from the baseline now.
+func (b Baseline) Leftovers(ctx context.Context, world *kubelab.World) ([]string, error) {
+	now, err := world.Snapshots(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return kubelab.DiffAll(b, now), nil
+}
+
 // CollectLogs saves the logs of all machines if c.Collect is set, also after ctx has ended.
 func (c *Config) CollectLogs(ctx context.Context, world *kubelab.World) error {
 	if c.Collect == "" {
