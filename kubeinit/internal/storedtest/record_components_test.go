@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"crypto/rand"
+	"fmt"
 	"net/netip"
 	"path/filepath"
 	"testing"
@@ -59,7 +60,7 @@ func recordBackup(t *testing.T, dir string, ca []byte) {
 	to, _, err := backup.RecipientOf(filepath.Join(dir, "backup.identity"))
 	check(t, err)
 	d := backup.Destination{Recipients: []age.Recipient{to}, MeshSecrets: []string{workstationSecret}}
-	d.EncryptedMeshSecrets, _, err = backup.EncryptSecrets(nil, []string{planeSecret}, []string{to.(*age.X25519Recipient).String()})
+	d.EncryptedMeshSecrets, _, err = backup.EncryptSecrets(nil, []string{planeSecret}, []string{fmt.Sprint(to)})
 	check(t, err)
 	var out bytes.Buffer
 	hosts := map[string]host.Host{"plane": planeWithData(t, ca)}
