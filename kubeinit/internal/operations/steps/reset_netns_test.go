@@ -115,7 +115,8 @@ echo results > nfs/thesis; mkdir -p "$1"; mount --bind nfs "$1"`); err != nil {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if err := intent.Keep(t.Context(), journal.Before{Type: journal.TypeCommand, Name: "kubeadm init", Commands: [][]string{{"sh", "-c", deletion}}}); err != nil {
+			script := journal.Before{Type: journal.TypeCommand, Name: "kubeadm init", Commands: [][]string{{"sh", "-c", deletion}}}
+			if err := intent.Keep(t.Context(), script); err != nil {
 				t.Fatal(err)
 			}
 			m := &member{api: kube.NewClient(kubetest.Planes()), node: kubeadm.Node{ControlPlane: true}}

@@ -29,7 +29,8 @@ func reference() Run {
 		}
 	}
 	r := Run{
-		Cluster: "planet", Began: began, Took: 95*time.Second + 300*ms, Who: "ann@desk", Kubeinit: "v1.2.3", Result: Done, Changes: 87, Kubernetes: "1.37.2",
+		Cluster: "planet", Began: began, Took: 95*time.Second + 300*ms, Who: "ann@desk", Kubeinit: "v1.2.3",
+		Result: Done, Changes: 87, Kubernetes: "1.37.2",
 		Phases: []Phase{
 			{"connect", 412 * ms}, {"matrix", 12*time.Second + 40*ms}, {"decide", 90 * ms}, {"plan", 2 * time.Second}, {"prepare", 8 * time.Second},
 			{"init", 24 * time.Second}, {"join", 18 * time.Second}, {"prove", 11 * time.Second},
