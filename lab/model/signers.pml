@@ -6,10 +6,10 @@
  * at any time, or never, which covers all partitions. One gateway can be restored to the first document.
  *
  *   model        code in overlay/internal
- *   admits       trust.SignerList.Admit, with peers.Registry.trustsOutsider for a list that has signers
- *   merge        trust.SignerList.Merge, peers.signerLog.with
- *   fetch        peers.Registry.OfferSigners, acl.Service.update
- *   offerPolicy  peers.Registry.acceptPolicy, peers.Registry.Disowned
+ *   admits       trust.SignerList.Admit, with trustdb.SignerLists.trustsOutsider for a list that has signers
+ *   merge        trust.SignerList.Merge, trustdb.signerLog.with
+ *   fetch        trustdb.SignerLists.Offer, acl.Service.update
+ *   offerPolicy  policydb.Store.accept, policydb.Store.Disowned
  *   revoke       acl.Service.RevokeIssuer
  *   nextPolicy   acl.Service.replace, acl.Service.signAgain
  *

@@ -33,7 +33,7 @@ func (m *Mesh) warnOfDamage(roles ...state.Role) {
 		}
 	}
 	m.report.Set("state-damaged", found...)
-	if !m.registry.AwaitsRevocations() {
+	if !m.db.Revocations.Lost() {
 		m.report.Set("revocations-missing") // clears the warning
 		return
 	}

@@ -20,7 +20,7 @@ type Limit struct {
 func (m *Mesh) Limits() []Limit {
 	chain := m.self.Chain()
 	own := m.publisher.Own()
-	acl := m.registry.Policy()
+	acl := m.db.Policies.Current()
 	out := []Limit{
 		{"gateways", m.registry.Running(chain.Delegation), record.MaxPerDelegation},
 		{"granted_prefixes", len(chain.Certificate.Prefixes()), trust.MaxGrants},

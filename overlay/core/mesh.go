@@ -27,6 +27,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/gossip"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/health"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/leaves"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/meshdb"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/path"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
@@ -66,7 +67,8 @@ type Mesh struct {
 	// The components (docs/dev/architecture.md). open*.go build them; wiring.go passes their events on.
 	self            *state.Identity        // this gateway's keys, certificate and store
 	report          *telemetry.Reporter    // the log, the events, the warnings and the counters
-	registry        *peers.Registry        // the verified records of all members, and the revocations
+	db              *meshdb.DB             // the records, revocations, signer lists and ACL
+	registry        *peers.Registry        // db.Registry, the verified records of all members
 	saver           state.Saver            // writes changed state to the store in the background
 	activity        *loop.Activity         // knows whether the gateway is idle, so that polling loops can slow down
 	port            *link.Port             // the UDP port, which WireGuard, probes, gossip and streams share

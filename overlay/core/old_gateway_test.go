@@ -9,6 +9,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/overlay/core"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/meshdb"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state/statetest"
@@ -21,7 +22,7 @@ func (w *world) makeOld(i int) {
 	time.Sleep(time.Minute) // virtual; the last record arrives
 	w.lose(0)
 	old := statetest.Must(state.Load(w.stores[i], time.Now))
-	registry := statetest.Must(peers.ReadRegistry(statetest.Must(state.Load(w.stores[0], time.Now))))
+	registry := statetest.Must(meshdb.Read(statetest.Must(state.Load(w.stores[0], time.Now)))).Registry
 	current, _ := registry.Get(old.ID)
 	r := *current
 	r.Sequence++
@@ -66,14 +67,14 @@ func TestOldMemberBlocksWhatItWouldNotEnforceUntilItIsUpgraded(t *testing.T) {
 		_, applied := trust.ApplyFile(t.Context(), w.export(), core.FileOptions{})
 		_, recovered := trust.Recover(t.Context(), core.RecoverRequest{Secret: secret})
 		for what, err := range map[string]error{
-			"set":      trust.SetPolicy(acl),
-			"trial":    trust.SetPolicyUnconfirmed(acl, time.Minute),
-			"plan":     planned,
-			"apply":    applied,
-			"appoint":  trust.AddIssuer(t.Context(), "gw-site1"),
-			"rotate":   trust.Rotate(t.Context()),
-			"recover":  recovered,
-			"theft":    trust.CheckRemoval(statetest.Must(w.issuer(0).Removal("gw-site2")).Members),
+			"set":     trust.SetPolicy(acl),
+			"trial":   trust.SetPolicyUnconfirmed(acl, time.Minute),
+			"plan":    planned,
+			"apply":   applied,
+			"appoint": trust.AddIssuer(t.Context(), "gw-site1"),
+			"rotate":  trust.Rotate(t.Context()),
+			"recover": recovered,
+			"theft":   trust.CheckRemoval(statetest.Must(w.issuer(0).Removal("gw-site2")).Members),
 		} {
 			w.wantRefusedFor("gw-site1", what, err)
 		}

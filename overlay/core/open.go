@@ -12,7 +12,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/wgdev"
 	"github.com/planetmesh/planetmesh/overlay/internal/diagnosis/simhook"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/leaves"
-	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/meshdb"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/announce"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/failover"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
@@ -142,7 +142,7 @@ func (m *Mesh) applyFirstState(ctx context.Context, previous *takeoverState) err
 		m.hooks.Opened(simulatorView{m})
 	}
 	m.registry.Restore() // passes the stored records of the peers to the components
-	m.registry.LimitSigners(m.cfg.PolicySigners, m.cfg.Strict)
+	m.db.Pins.Limit(m.cfg.PolicySigners, m.cfg.Strict, m.registry)
 	// Save only if necessary, because each write delays the next write, which stores the first peers.
 	if m.registry.ExpiredWhileOff() {
 		m.saver.Dirty.Fire()
@@ -176,10 +176,11 @@ func (m *Mesh) load() (last lastRun, err error) {
 	}
 	store := m.self.Store
 	m.report = telemetry.New(m.cfg.Logger.With("gateway", m.self.Certificate().Gateway), m.cfg.Now, store)
-	m.registry, err = peers.OpenRegistry(m.self, m.report, m.hooks.Records, events{m})
+	m.db, err = meshdb.Open(m.self, m.report, m.hooks.Records, events{m})
 	if err != nil {
 		return last, err
 	}
+	m.registry = m.db.Registry
 	// Dirty asks for a write that must survive a crash. Stale asks for a rate-limited write, which a crash may lose.
 	m.saver = state.Saver{
 		Dirty: m.self.Unsaved(),

@@ -55,6 +55,7 @@ func (m *Mesh) buildDiscovery(e events) {
 		Report:        m.report,
 		Activity:      m.activity,
 		Registry:      m.registry,
+		Revocations:   m.db.Revocations,
 		Peers:         m.peers,
 		Host:          m.host,
 		Port:          m.port,
@@ -88,6 +89,10 @@ func (m *Mesh) buildAnnouncement(e events, last lastRun) {
 		Self:        m.self,
 		Report:      m.report,
 		Registry:    m.registry,
+		Revocations: m.db.Revocations,
+		Signers:     m.db.Signers,
+		PeerKeys:    m.db.PeerKeys,
+		Policies:    m.db.Policies,
 		Sequence:    last.sequence,
 		Stale:       m.recordStale,
 		LANs:        m.lans,
@@ -117,6 +122,7 @@ func (m *Mesh) buildAnnouncement(e events, last lastRun) {
 		Self:         m.self,
 		Report:       m.report,
 		Registry:     m.registry,
+		Revocations:  m.db.Revocations,
 		Peers:        m.peers,
 		Publisher:    m.publisher,
 		LANs:         m.lans,
@@ -138,6 +144,7 @@ func (m *Mesh) buildReplication(e events) {
 		Report:         m.report,
 		Activity:       m.activity,
 		Registry:       m.registry,
+		Revocations:    m.db.Revocations,
 		Peers:          m.peers,
 		Port:           m.port,
 		Prober:         m.prober,
@@ -152,14 +159,16 @@ func (m *Mesh) buildReplication(e events) {
 		HasHomeGateway: e.attached,
 	})
 	replication := replicate.Config{
-		Self:     m.self,
-		Report:   m.report,
-		Activity: m.activity,
-		Registry: m.registry,
-		Peers:    m.peers,
-		Prober:   m.prober,
-		Streams:  m.streams,
-		Gossip:   m.gossip,
+		Self:        m.self,
+		Report:      m.report,
+		Activity:    m.activity,
+		Registry:    m.registry,
+		Revocations: m.db.Revocations,
+		Signers:     m.db.Signers,
+		Peers:       m.peers,
+		Prober:      m.prober,
+		Streams:     m.streams,
+		Gossip:      m.gossip,
 	}
 	m.antiEntropy = replicate.NewAntiEntropy(replication)
 	m.broadcaster = replicate.NewBroadcaster(replication)
@@ -167,6 +176,7 @@ func (m *Mesh) buildReplication(e events) {
 		Self:        m.self,
 		Report:      m.report,
 		Registry:    m.registry,
+		Revocations: m.db.Revocations,
 		Peers:       m.peers,
 		Prober:      m.prober,
 		API:         m.api,
@@ -194,6 +204,8 @@ func (m *Mesh) buildControlLoop(e events) {
 		Report:               m.report,
 		Activity:             m.activity,
 		Registry:             m.registry,
+		Revocations:          m.db.Revocations,
+		Policies:             m.db.Policies,
 		Peers:                m.peers,
 		Prober:               m.prober,
 		Host:                 m.host,
@@ -221,18 +233,21 @@ func (m *Mesh) buildControlLoop(e events) {
 		Debounce:             m.hooks.Debounce,
 	})
 	m.acl = acl.New(acl.Config{
-		Self:       m.self,
-		Report:     m.report,
-		Registry:   m.registry,
-		Peers:      m.peers,
-		API:        m.api,
-		Reconciler: m.reconciler,
-		Membership: m.membership,
-		Host:       m.host,
-		Meter:      meter,
-		Listener:   e,
-		Stopped:    m.stopped,
-		Strict:     m.cfg.Strict,
+		Self:        m.self,
+		Report:      m.report,
+		Registry:    m.registry,
+		Revocations: m.db.Revocations,
+		Signers:     m.db.Signers,
+		Policies:    m.db.Policies,
+		Peers:       m.peers,
+		API:         m.api,
+		Reconciler:  m.reconciler,
+		Membership:  m.membership,
+		Host:        m.host,
+		Meter:       meter,
+		Listener:    e,
+		Stopped:     m.stopped,
+		Strict:      m.cfg.Strict,
 	})
 }
 
@@ -240,13 +255,14 @@ func (m *Mesh) buildControlLoop(e events) {
 // survive a failover.
 func (m *Mesh) buildConnSync() {
 	cfg := connsync.Config{
-		Self:     m.self,
-		Report:   m.report,
-		Registry: m.registry,
-		Peers:    m.peers,
-		API:      m.api,
-		Routes:   m.reconciler,
-		Map:      m.cfg.Map.table(),
+		Self:        m.self,
+		Report:      m.report,
+		Registry:    m.registry,
+		Revocations: m.db.Revocations,
+		Peers:       m.peers,
+		API:         m.api,
+		Routes:      m.reconciler,
+		Map:         m.cfg.Map.table(),
 	}
 	if table, ok := router.ConntrackOf(m.host); ok {
 		cfg.Table = table
@@ -260,6 +276,7 @@ func (m *Mesh) buildDNS() {
 		Self:         m.self,
 		Report:       m.report,
 		Registry:     m.registry,
+		Policies:     m.db.Policies,
 		Peers:        m.peers,
 		API:          m.api,
 		Streams:      m.streams,
@@ -303,11 +320,12 @@ func (m *Mesh) buildSessionServices() {
 		Queues:   wgdev.QueuesOf(m.device),
 	}, shaping.Setting(m.cfg.Shaping))
 	m.health = health.New(health.Config{
-		Report:   m.report,
-		Registry: m.registry,
-		Device:   m.device,
-		Prober:   m.prober,
-		Keys:     m.psk,
+		Report:      m.report,
+		Registry:    m.registry,
+		Revocations: m.db.Revocations,
+		Device:      m.device,
+		Prober:      m.prober,
+		Keys:        m.psk,
 	})
 }
 
@@ -323,15 +341,16 @@ func (m *Mesh) presharer() wgdev.Presharer {
 // buildMeasurement builds the WAN emulation and the measurements.
 func (m *Mesh) buildMeasurement() {
 	m.wanemu = wanemu.New(wanemu.Config{
-		Self:       m.self,
-		Report:     m.report,
-		Registry:   m.registry,
-		Port:       m.port,
-		Device:     m.device,
-		API:        m.api,
-		Reconciler: m.reconciler,
-		Allow:      m.cfg.ImpairAllow,
-		Virtual:    m.cfg.ListenPacket != nil,
+		Self:        m.self,
+		Report:      m.report,
+		Registry:    m.registry,
+		Revocations: m.db.Revocations,
+		Port:        m.port,
+		Device:      m.device,
+		API:         m.api,
+		Reconciler:  m.reconciler,
+		Allow:       m.cfg.ImpairAllow,
+		Virtual:     m.cfg.ListenPacket != nil,
 	})
 	cfg := measure.Config{
 		Self:       m.self,

@@ -126,14 +126,16 @@ func (m *Mesh) buildMembership(e events) (err error) {
 		},
 	})
 	m.membership, err = membership.Open(membership.Config{
-		Self:     m.self,
-		Report:   m.report,
-		Registry: m.registry,
-		Peers:    m.peers,
-		API:      m.api,
-		Listener: e,
-		Lifetime: m.cfg.CertificateLifetime,
-		Stopped:  m.stopped,
+		Self:        m.self,
+		Report:      m.report,
+		Registry:    m.registry,
+		Revocations: m.db.Revocations,
+		Signers:     m.db.Signers,
+		Peers:       m.peers,
+		API:         m.api,
+		Listener:    e,
+		Lifetime:    m.cfg.CertificateLifetime,
+		Stopped:     m.stopped,
 
 		SeedNames: slices.Concat(m.cfg.EndpointNames, m.cfg.SeedNames),
 	})

@@ -4,13 +4,12 @@ package core
 // keep the last 48 such decisions, and send them back if this gateway is restored from a backup. The mesh only stores the
 // decisions; the caller enforces them.
 func (t *Trust) SetPeerKeyRevoked(key [32]byte, revoked bool) {
-	registry := t.m.registry
-	registry.MergePeerKeys(registry.PeerKeys().With(key, revoked, t.m.self.Now()))
+	t.m.db.PeerKeys.Merge(t.m.db.PeerKeys.List().With(key, revoked, t.m.self.Now()))
 	t.m.publisher.Trigger()
 }
 
 // PeerKeyRevoked reports whether a key is revoked. After a restore, the answer may change at the first contact with a gateway.
-func (t *Trust) PeerKeyRevoked(key [32]byte) bool { return t.m.registry.PeerKeys().Revoked(key) }
+func (t *Trust) PeerKeyRevoked(key [32]byte) bool { return t.m.db.PeerKeys.List().Revoked(key) }
 
 // AwaitPeerKeys waits for up to two seconds until another running gateway has the decisions of SetPeerKeyRevoked. The
 // decisions then survive a restore of this gateway.

@@ -215,7 +215,7 @@ func (m *Mesh) addPeerState(p *PeerStatus, r *record.Record, now time.Time) {
 	validated, alive, since := m.peers.Liveness(r.ID)
 	p.Since = since
 	switch {
-	case m.registry.Revoked(r.Chain):
+	case m.db.Revocations.Revoked(r.Chain):
 		p.State = PeerRevoked
 	case !r.ValidAt(now):
 		p.State = PeerExpired

@@ -40,7 +40,7 @@ func (m *Mesh) WhoIs(addr netip.Addr) (Caller, error) {
 		hasOwner = m.ownsAddr(addr)
 	}
 	r, known := m.registry.Get(id)
-	if !hasOwner || !known || r.Left || m.registry.Revoked(r.Chain) {
+	if !hasOwner || !known || r.Left || m.db.Revocations.Revoked(r.Chain) {
 		return Caller{}, fmt.Errorf("owner of %v: %w", addr, ErrUnknownGateway)
 	}
 	c := r.Chain.Certificate

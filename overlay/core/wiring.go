@@ -41,7 +41,7 @@ import (
 // m.hooks is set only in a simulation.
 type events struct{ m *Mesh }
 
-// From the registry: peers.RegistryListener.
+// From the stores: meshdb.Listener.
 
 // RecordAccepted passes a new record of another member to the components, schedules its storage, and forwards it to
 // the peers.

@@ -50,18 +50,21 @@ type Host interface {
 
 // Config has the dependencies of a Service.
 type Config struct {
-	Self       *state.Identity
-	Report     *telemetry.Reporter
-	Registry   *peers.Registry
-	Peers      *peers.Table
-	API        *peerapi.API
-	Reconciler Reconciler
-	Host       Host
-	Meter      *Meter
-	Strict     bool // overlay.Config.Strict
-	Membership *membership.Service
-	Listener   Listener
-	Stopped    <-chan struct{} // closed when the mesh has ended
+	Self        *state.Identity
+	Report      *telemetry.Reporter
+	Registry    Registry
+	Revocations Revocations
+	Signers     Signers
+	Policies    Policies
+	Peers       *peers.Table
+	API         *peerapi.API
+	Reconciler  Reconciler
+	Host        Host
+	Meter       *Meter
+	Strict      bool // overlay.Config.Strict
+	Membership  *membership.Service
+	Listener    Listener
+	Stopped     <-chan struct{} // closed when the mesh has ended
 }
 
 // Service keeps the ACL of this gateway current. Safe for concurrent use.
@@ -98,13 +101,13 @@ func (s *Service) Set(text string, confirmWithin time.Duration) error {
 	if err := s.checkSigner(); err != nil {
 		return err
 	}
-	if err := s.cfg.Registry.PolicyMissing(); err != nil && s.cfg.Registry.SignerList().HasDocument() {
+	if err := s.cfg.Policies.Missing(); err != nil && s.cfg.Signers.Own().HasDocument() {
 		return fmt.Errorf("the default and the imports here may be outdated, so use meshd apply: %w", err)
 	}
 	if err := s.cfg.Registry.CheckReleases(s.cfg.Registry.SameOrganisation); err != nil {
 		return err
 	}
-	signed, _, err := s.check(context.Background(), declared.Source{File: "policy", ACLLine: 1}, text, s.cfg.Registry.Boundary(), nil)
+	signed, _, err := s.check(context.Background(), declared.Source{File: "policy", ACLLine: 1}, text, s.cfg.Policies.Boundary(), nil)
 	if err != nil {
 		return err
 	}
@@ -121,7 +124,7 @@ func (s *Service) replace(signed string, confirmWithin time.Duration) error {
 	if confirmWithin != 0 {
 		return s.signOnTrial(next, confirmWithin)
 	}
-	return s.sign(next, s.cfg.Registry.StorePolicy)
+	return s.sign(next, s.cfg.Policies.OfferOwn)
 }
 
 // nextPolicy returns the unsigned next policy, whose text is a result of check.
@@ -131,10 +134,10 @@ func (s *Service) replace(signed string, confirmWithin time.Duration) error {
 // revoked are the keys that are about to be revoked, which do not count as signers.
 func (s *Service) nextPolicy(signed string, revoked []trust.IssuingKey) trust.Policy {
 	isSigner := func(d *trust.Delegation) bool {
-		return !s.cfg.Registry.SignerList().Excludes(d.IssuingKey()) && !slices.Contains(revoked, d.IssuingKey())
+		return !s.cfg.Signers.Own().Excludes(d.IssuingKey()) && !slices.Contains(revoked, d.IssuingKey())
 	}
 	var last time.Time
-	current := s.cfg.Registry.Policy()
+	current := s.cfg.Policies.Current()
 	// The key of a former signer may be stolen, and may have signed a policy with the latest possible time.
 	hasUntrustedTime := current.Raw != nil && !isSigner(current.Delegation) && s.isInFuture(current)
 	if !hasUntrustedTime {
@@ -154,13 +157,13 @@ func (s *Service) nextPolicy(signed string, revoked []trust.IssuingKey) trust.Po
 }
 
 // sign signs a policy as the successor of the current policy, and passes the result to accept.
-// accept is Registry.StorePolicy if the policy must be on disk before it takes effect, and otherwise Registry.OfferPolicy.
+// accept is Policies.OfferOwn if the policy must be on disk before it takes effect, and otherwise Policies.Offer.
 func (s *Service) sign(next trust.Policy, accept func(raw []byte) error) error {
 	issuer := s.cfg.Membership.Issuer()
 	if issuer == nil {
 		return ca.ErrNotIssuer
 	}
-	next.Replaces = s.cfg.Registry.Policy().History()
+	next.Replaces = s.cfg.Policies.Current().History()
 	raw, err := issuer.SignPolicy(next)
 	if err != nil {
 		return err

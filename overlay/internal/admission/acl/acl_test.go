@@ -44,7 +44,7 @@ func (grants) Trigger() {}
 func (grants) ForwardsPort(policy.Flow) (bool, error) { return false, nil }
 
 func (g grants) Filter(acl []policy.Rule, senders []policy.Member) policy.Filter {
-	return policy.At(g.l.Registry.PolicyMember(g.Site().Self), acl, senders)
+	return policy.At(g.l.Policies.PolicyMember(g.Site().Self), acl, senders)
 }
 
 func (g grants) Site() *site.Model {
@@ -70,12 +70,16 @@ func newService(t *testing.T, l *peerstest.Local, network peerapitest.Network) (
 		}
 		return s.HandlePolicy(ctx, from, req, resp)
 	})
-	members, err := membership.Open(membership.Config{Self: l.Self, Report: l.Report, Registry: l.Registry, Peers: l.Table, API: api})
+	members, err := membership.Open(membership.Config{
+		Self: l.Self, Report: l.Report, Registry: l.Registry, Peers: l.Table, API: api,
+		Revocations: l.Revocations, Signers: l.Signers,
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
 	s = New(Config{
 		Self: l.Self, Report: l.Report, Registry: l.Registry, Peers: l.Table, API: api, Membership: members, Listener: listener{calls},
+		Revocations: l.Revocations, Signers: l.Signers, Policies: l.Policies,
 		Reconciler: grants{l}, Host: enforcing{},
 	})
 	return s, calls
@@ -89,10 +93,10 @@ func TestNewerACLIsFetchedFromAPeerThatKnowsThisGateway(t *testing.T) {
 		s, calls := newService(t, one, network)
 		source, _ := newService(t, two, network)
 		signed := trust.Policy{Delegation: one.CA.Delegation, Time: time.Now(), By: "gw-two", Text: text}
-		if err := two.Registry.OfferPolicy(statetest.Must(signed.Sign(one.Self.Mesh, one.CA.Issuing))); err != nil {
+		if err := two.Policies.Offer(statetest.Must(signed.Sign(one.Self.Mesh, one.CA.Issuing))); err != nil {
 			t.Fatal(err)
 		}
-		one.Add(two.Gateway.Record(func(r *record.Record) { r.Policy = two.Registry.Policy().Stamp }))
+		one.Add(two.Gateway.Record(func(r *record.Record) { r.Policy = two.Policies.Current().Stamp }))
 		one.SetPath(two.Self.ID, "192.0.2.9:17946", true)
 		go func() { _ = s.Run(t.Context()) }()
 
@@ -130,10 +134,13 @@ func TestPermittedHostIsAnnouncedAndNotDenied(t *testing.T) {
 	l.Add(member.Gateway.Record())
 	from, _ := l.Registry.Get(member.Self.ID)
 	signed := trust.Policy{Delegation: l.CA.Delegation, Time: time.Now(), By: "gw-two", Text: "deny from site:two to 10.1.0.66/32\nallow from any to any\n"}
-	if err := l.Registry.OfferPolicy(statetest.Must(signed.Sign(l.Self.Mesh, l.CA.Issuing))); err != nil {
+	if err := l.Policies.Offer(statetest.Must(signed.Sign(l.Self.Mesh, l.CA.Issuing))); err != nil {
 		t.Fatal(err)
 	}
-	s := New(Config{Self: l.Self, Registry: l.Registry, Reconciler: announcing{grants{l}}, Host: enforcing{}})
+	s := New(Config{
+		Self: l.Self, Registry: l.Registry, Reconciler: announcing{grants{l}}, Host: enforcing{},
+		Revocations: l.Revocations, Signers: l.Signers, Policies: l.Policies,
+	})
 	for addr, want := range map[string]bool{"10.1.0.5": true, "10.1.0.66": false, "10.1.9.5": false} {
 		if got := s.PermitsHost(from, netip.MustParseAddr(addr)); got != want {
 			t.Errorf("%s: got %v, want %v", addr, got, want)

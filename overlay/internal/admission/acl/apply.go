@@ -83,13 +83,13 @@ func (s *Service) commitFile(ctx context.Context, issuer *ca.Issuer, f File, opt
 func (s *Service) newTransaction(issuer *ca.Issuer, plan FilePlan, opts FileOptions) (*transaction, error) {
 	t := &transaction{
 		Epoch: issuer.Delegation().Epoch, Author: plan.author, Revoked: plan.keys, Closing: plan.Closing, Opening: plan.Opening,
-		Stamp: s.cfg.Registry.PolicyStamp(), Signers: &signerChange{Added: plan.added, Appointed: plan.Appointed},
+		Stamp: s.cfg.Policies.Stamp(), Signers: &signerChange{Added: plan.added, Appointed: plan.Appointed},
 	}
 	if !plan.Signs {
 		return t, nil
 	}
 	next := s.nextPolicy(plan.signed, plan.keys)
-	next.Replaces = s.cfg.Registry.Policy().History()
+	next.Replaces = s.cfg.Policies.Current().History()
 	raw, err := issuer.SignPolicy(next)
 	if err != nil {
 		return nil, err
@@ -143,7 +143,7 @@ func (s *Service) awaitLastFile(ctx context.Context, issuer *ca.Issuer) error {
 	}
 	waiting, cancel := context.WithTimeout(ctx, lastFileWait)
 	defer cancel()
-	for trust.PolicyStamp(entries[0].Policy).After(s.cfg.Registry.PolicyStamp()) {
+	for trust.PolicyStamp(entries[0].Policy).After(s.cfg.Policies.Stamp()) {
 		if !loop.Sleep(waiting, changePoll) {
 			break
 		}

@@ -125,7 +125,7 @@ func (s *Service) newMember(m Member) policy.Member {
 		name = fmt.Sprint(m.Site, m.Prefixes)
 	}
 	return policy.Member{
-		Organisation: s.cfg.Registry.OwnOrganisation(), Site: m.Site, Gateway: m.Gateway, Standalone: m.Gateway == "",
+		Organisation: s.cfg.Policies.OwnOrganisation(), Site: m.Site, Gateway: m.Gateway, Standalone: m.Gateway == "",
 		Overlay: trust.OverlayAddr(s.cfg.Self.Mesh, s.cfg.Self.Chain().Delegation.Organisation, sha256.Sum256([]byte(name))),
 	}
 }

@@ -6,7 +6,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
-	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/policydb"
 )
 
 // Denial returns the verdict on a flow from this gateway. denied is true only if an ACL is known to deny the flow.
@@ -21,10 +21,10 @@ func (s *Service) Denial(ctx context.Context, f peerapi.Flow) (_ peerapi.Verdict
 	if invalid != nil || unrouted != nil {
 		return peerapi.Verdict{}, false
 	}
-	if verdict, denied := s.outboundDenial(registry.SignedRules(), flow, at); denied {
+	if verdict, denied := s.outboundDenial(s.cfg.Policies.SignedRules(), flow, at); denied {
 		return verdict, true
 	}
-	signed := registry.Policy()
+	signed := s.cfg.Policies.Current()
 	hasLocalACL := at.Capabilities&record.HasLocalACL != 0
 	switch {
 	case !hasLocalACL && at.Policy == (trust.PolicyStamp{}): // The destination has no ACL at all.
@@ -37,7 +37,7 @@ func (s *Service) Denial(ctx context.Context, f peerapi.Flow) (_ peerapi.Verdict
 		ctx, cancel := context.WithTimeout(ctx, peerapi.Timeout)
 		defer cancel()
 		v, err := s.Evaluate(ctx, f)
-		return v, err == nil && !v.Allow && v.Rule != peers.PolicyPending
+		return v, err == nil && !v.Allow && v.Rule != policydb.Pending
 	}
 	return peerapi.Verdict{}, false
 }

@@ -25,7 +25,7 @@ import (
 // discardedFiles returns the history entries of the files whose policy is discarded, the latest first.
 // A policy is discarded if the issuer of the current policy has replaced that policy without knowing it.
 func (s *Service) discardedFiles(issuer *ca.Issuer) (files []declared.Entry) {
-	current := s.cfg.Registry.Policy()
+	current := s.cfg.Policies.Current()
 	for _, e := range issuer.History().Entries {
 		if len(e.Policy) != len(trust.PolicyStamp{}) {
 			continue // The change has signed no policy.
@@ -102,7 +102,7 @@ func (s *Service) commitWithdrawal(ctx context.Context, issuer *ca.Issuer, file 
 // Only a file that is later than the predecessor of the current policy counts. The next policy therefore ends the report.
 func (s *Service) discardedVersionReason() string {
 	issuer := s.cfg.Membership.Issuer()
-	current := s.cfg.Registry.Policy()
+	current := s.cfg.Policies.Current()
 	if issuer == nil || len(current.Replaces) == 0 {
 		return ""
 	}
@@ -118,5 +118,5 @@ func (s *Service) discardedVersionReason() string {
 // describeDiscarded tells the operator who applied a discarded file and when, and which issuer signed the policy that has won.
 func (s *Service) describeDiscarded(file declared.Entry) string {
 	return fmt.Sprintf("the rules that %s applied at %s are discarded, because %s signed a later version without knowing them",
-		file.Copy.Name, file.Time.Format(time.RFC3339), s.cfg.Registry.Policy().By)
+		file.Copy.Name, file.Time.Format(time.RFC3339), s.cfg.Policies.Current().By)
 }

@@ -1,5 +1,5 @@
 // Package acl signs an organisation's ACL or document, distributes it among that organisation's gateways, and evaluates it for
-// operators (docs/policy.md). Package policy has the language, peers.Registry the current version, and package
+// operators (docs/policy.md). Package policy has the language, package policydb the current version, and package
 // reconcile enforces it.
 //
 // # Terms

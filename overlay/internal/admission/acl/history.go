@@ -29,7 +29,7 @@ type observation struct {
 // leaves the history unchanged. The observation is valid even if the write fails. The caller holds the keys.
 func (s *Service) observe(issuer *ca.Issuer, author declared.Author) (observation, error) {
 	seen := observation{present: File{Document: s.document(), Sites: issuer.Sites()}, history: issuer.History()}
-	if s.cfg.Registry.PolicyMissing() == nil {
+	if s.cfg.Policies.Missing() == nil {
 		seen.history = seen.history.Observe(s.trackedState(seen.present).Lines(), author, s.cfg.Self.Now())
 	}
 	return seen, s.cfg.Membership.SaveHistory(issuer, seen.history)
@@ -40,7 +40,7 @@ func (s *Service) observe(issuer *ca.Issuer, author declared.Author) (observatio
 // The reason is that strict is a local setting, so the exported default can change with every join.
 func (s *Service) trackedState(present File) declared.Organisation {
 	o := present.Declared()
-	if s.cfg.Registry.Policy().Boundary == nil {
+	if s.cfg.Policies.Current().Boundary == nil {
 		o.Boundary.Deny = false
 	}
 	return o
@@ -71,7 +71,7 @@ func (s *Service) compareWithHistory(issuer *ca.Issuer, seen observation, f File
 	for _, c := range changes {
 		plan.author.Lines = append(plan.author.Lines, c.ID())
 	}
-	if s.cfg.Registry.PolicyMissing() != nil { // The file was compared with an outdated policy, so the changes are unreliable.
+	if s.cfg.Policies.Missing() != nil { // The file was compared with an outdated policy, so the changes are unreliable.
 		return
 	}
 	base := f.Base.Version

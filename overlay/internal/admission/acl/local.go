@@ -13,7 +13,7 @@ import (
 
 // SetLocal replaces the rules that precede the signed ACL.
 func (s *Service) SetLocal(lines []string) error {
-	rules, err := policy.ParseLocal(s.cfg.Registry.OwnOrganisation(), lines)
+	rules, err := policy.ParseLocal(s.cfg.Policies.OwnOrganisation(), lines)
 	if err != nil {
 		return err
 	}
@@ -24,7 +24,7 @@ func (s *Service) SetLocal(lines []string) error {
 			len(lines), sha256.Sum256([]byte(strings.Join(lines, "\n"))))
 	}
 	s.local = rules
-	s.cfg.Registry.SetLocalPolicy(rules, s.cfg.Strict)
+	s.cfg.Policies.SetLocal(rules, s.cfg.Strict)
 	s.Trigger()
 	return nil
 }
@@ -40,7 +40,7 @@ func (s *Service) checkLocal() error {
 	var sharing []policy.Member // this gateway, and the gateways on its LAN
 	for member := range s.cfg.Reconciler.Site().Members {
 		if self := s.cfg.Reconciler.Site().Self; member.ID == self.ID || self.SharesLAN(member.Placement) {
-			sharing = append(sharing, s.cfg.Registry.PolicyMember(*member))
+			sharing = append(sharing, s.cfg.Policies.PolicyMember(*member))
 		}
 	}
 	warnings := s.mesh().LocalWarnings(local, sharing)

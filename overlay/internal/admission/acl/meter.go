@@ -93,7 +93,7 @@ func (m *Meter) retain(rules []policy.Rule) (out []Hits) {
 // Hits returns a counter for each line of the rules that this gateway enforces, in their order.
 func (s *Service) Hits() ([]Hits, error) {
 	err := s.cfg.Host.CountHits() // passes the counters of nftables to Meter.Hit
-	return s.cfg.Meter.retain(s.cfg.Registry.Rules()), err
+	return s.cfg.Meter.retain(s.cfg.Policies.Rules()), err
 }
 
 const (

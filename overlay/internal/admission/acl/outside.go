@@ -80,8 +80,8 @@ func (s *Service) poolGrants() (lines []string) {
 
 // bindings returns a line for each site and prefix that the ACL binds to something other than this organisation.
 func (s *Service) bindings() (lines []string) {
-	p := s.cfg.Registry.Policy()
-	own := s.cfg.Registry.OwnOrganisation()
+	p := s.cfg.Policies.Current()
+	own := s.cfg.Policies.OwnOrganisation()
 	for _, site := range slices.Sorted(maps.Keys(p.Sites)) {
 		if p.Sites[site] != own {
 			lines = append(lines, fmt.Sprintf("acl: site:%s is bound to organisation %s", site, p.Sites[site]))

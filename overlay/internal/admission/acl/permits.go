@@ -18,16 +18,15 @@ func (s *Service) Permits(from *record.Record, f peerapi.Flow) bool {
 	if err != nil {
 		return false
 	}
-	verdict, err := s.match(s.cfg.Registry.Rules(), flow, s.member(from), s.cfg.Reconciler.Site().Self)
+	verdict, err := s.match(s.cfg.Policies.Rules(), flow, s.member(from), s.cfg.Reconciler.Site().Self)
 	return err == nil && verdict.Allow
 }
 
 // PermitsInternet reports whether the ACL of this exit allows a member any TCP or UDP flow to the internet.
 func (s *Service) PermitsInternet(from *record.Record) bool {
-	registry := s.cfg.Registry
 	self := s.cfg.Reconciler.Site().Self
-	sender := registry.PolicyMember(s.member(from))
-	filter := policy.At(registry.PolicyMember(self), registry.Rules(), []policy.Member{sender})
+	sender := s.cfg.Policies.PolicyMember(s.member(from))
+	filter := policy.At(s.cfg.Policies.PolicyMember(self), s.cfg.Policies.Rules(), []policy.Member{sender})
 	if !filter.Denies() {
 		return true
 	}
@@ -40,22 +39,21 @@ func (s *Service) PermitsInternet(from *record.Record) bool {
 
 // PermitsHost reports whether this gateway announces an address, and its ACL allows a member any TCP or UDP flow to that address.
 func (s *Service) PermitsHost(from *record.Record, addr netip.Addr) bool {
-	registry := s.cfg.Registry
 	self := s.cfg.Reconciler.Site().Self
 	host := cidr.Host(addr)
 	if addr != self.Overlay && !cidr.CoveredBy(host, self.Announced) {
 		return false
 	}
-	sender := registry.PolicyMember(s.member(from))
-	filter := policy.At(registry.PolicyMember(self), registry.Rules(), []policy.Member{sender})
+	sender := s.cfg.Policies.PolicyMember(s.member(from))
+	filter := policy.At(s.cfg.Policies.PolicyMember(self), s.cfg.Policies.Rules(), []policy.Member{sender})
 	return !filter.Denies() || filter.AllowsAny(sender.Prefixes, []netip.Prefix{host})
 }
 
 // PermitsQuery reports whether the ACL allows a member to query the DNS servers of this site.
 func (s *Service) PermitsQuery(id trust.GatewayID) bool {
 	registry := s.cfg.Registry
-	signed := registry.SignedRules()
-	rules := registry.WithLocalRules(signed)
+	signed := s.cfg.Policies.SignedRules()
+	rules := s.cfg.Policies.WithLocalRules(signed)
 	from, known := registry.Get(id)
 	if len(rules) == 0 {
 		return true
@@ -63,8 +61,8 @@ func (s *Service) PermitsQuery(id trust.GatewayID) bool {
 	if !known {
 		return false
 	}
-	self := registry.PolicyMember(s.cfg.Reconciler.Site().Self)
-	r := policy.MatchQueryWithin(self, rules, signed, registry.PolicyMember(s.member(from)))
+	self := s.cfg.Policies.PolicyMember(s.cfg.Reconciler.Site().Self)
+	r := policy.MatchQueryWithin(self, rules, signed, s.cfg.Policies.PolicyMember(s.member(from)))
 	if r.To.DNS { // The packet filter never sees a DNS rule, so the hit is counted here.
 		s.cfg.Meter.Hit(r, 1)
 	}

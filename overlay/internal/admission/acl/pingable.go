@@ -94,12 +94,11 @@ func (s *Service) mayPing(from, at *record.Record, hosts []netip.Addr) []netip.A
 	}
 	granted := from.Chain.Certificate.Prefixes()
 	overlay := cidr.Host(from.Overlay)
-	registry := s.cfg.Registry
-	rules := registry.SignedRules()
+	rules := s.cfg.Policies.SignedRules()
 	if at.ID == s.cfg.Self.ID {
-		rules = registry.WithLocalRules(rules)
+		rules = s.cfg.Policies.WithLocalRules(rules)
 	}
-	filter := policy.At(registry.PolicyMember(s.member(at)), rules, []policy.Member{registry.PolicyMember(s.member(from))})
+	filter := policy.At(s.cfg.Policies.PolicyMember(s.member(at)), rules, []policy.Member{s.cfg.Policies.PolicyMember(s.member(from))})
 	return slices.DeleteFunc(slices.Clone(hosts), func(host netip.Addr) bool {
 		sources := slices.DeleteFunc(slices.Clone(granted), func(p netip.Prefix) bool { return p.Addr().Is4() != host.Is4() })
 		if len(sources) == 0 {

@@ -36,7 +36,7 @@ func TestHostsArePingedOnlyForAGatewayThatMayPingThemItself(t *testing.T) {
 		s, _ := newService(t, l, peerapitest.Network{})
 		two, standby := l.Add(l.CA.Gateway("gw-two", "two", "10.2.0.0/16").Record()).ID, l.Add(l.CA.Gateway("gw-one-2", "one").Record()).ID
 		signed := trust.Policy{Delegation: l.CA.Delegation, Time: time.Now(), By: "gw-two", Text: text}
-		if err := l.Registry.OfferPolicy(statetest.Must(signed.Sign(l.Self.Mesh, l.CA.Issuing))); err != nil {
+		if err := l.Policies.Offer(statetest.Must(signed.Sign(l.Self.Mesh, l.CA.Issuing))); err != nil {
 			t.Fatal(err)
 		}
 		if got := s.Pingable(t.Context(), two, host); slices.Equal(got, host) != want {
@@ -68,7 +68,7 @@ func TestHostsOfAnotherOrganisationArePingedOnlyIfItsGatewayAgrees(t *testing.T)
 		kyoto.Delegation = statetest.Must(d.Sign(one.Self.Mesh, one.CA.Authority))
 		far, requester := peerstest.Open(&kyoto, kyoto.Gateway("gw-k", "k", "10.9.0.0/16")), one.CA.Gateway("gw-two", "two", "10.2.0.0/16")
 		signed := trust.Policy{Delegation: kyoto.Delegation, Time: time.Now(), By: "gw-k", Text: "deny from site:two to 10.9.0.2"}
-		if err := far.Registry.OfferPolicy(statetest.Must(signed.Sign(one.Self.Mesh, kyoto.Issuing))); err != nil {
+		if err := far.Policies.Offer(statetest.Must(signed.Sign(one.Self.Mesh, kyoto.Issuing))); err != nil {
 			t.Fatal(err)
 		}
 		statetest.Must(far.Registry.PutOwn(far.Gateway.Record()))
@@ -85,7 +85,7 @@ func TestHostsOfAnotherOrganisationArePingedOnlyIfItsGatewayAgrees(t *testing.T)
 		}
 		one.Add(far.Gateway.Record())
 		check("without an ACL", hosts)
-		one.Add(far.Gateway.Record(func(r *record.Record) { r.Policy = far.Registry.Policy().Stamp }))
+		one.Add(far.Gateway.Record(func(r *record.Record) { r.Policy = far.Policies.Current().Stamp }))
 		check("without an answer", nil)
 		newService(t, far, network)
 		check("with an answer", hosts[:1])

@@ -10,6 +10,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/policydb"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 )
 
@@ -41,16 +42,16 @@ func (s *Service) Run(ctx context.Context) error {
 		}
 		s.syncSigners(ctx)
 		err := s.updatePolicy(ctx)
-		// The gateway must fail closed when PolicyTransit ends. Until then, a failed fetch does not raise the backoff.
-		if err != nil && time.Since(triggered) < peers.PolicyTransit {
+		// The gateway must fail closed when policydb.Transit ends. Until then, a failed fetch does not raise the backoff.
+		if err != nil && time.Since(triggered) < policydb.Transit {
 			backoff = time.Second
 		}
 		s.cfg.Report.WarnIf("policy", "the policy here may not be the newest", err)
-		s.cfg.Report.WarnIf("policy signers", "the ACL does not follow the list of its signers", s.cfg.Registry.CheckSigners())
+		s.cfg.Report.WarnIf("policy signers", "the ACL does not follow the list of its signers", s.cfg.Policies.CheckSigners())
 		s.warnOfSigners()
 		s.changes.trigger.Fire() // a fetched policy ends a trial
 		s.cfg.Report.WarnIf("local rules", "a rule in acl has no effect", s.checkLocal())
-		missing := s.cfg.Registry.PolicyMissing()
+		missing := s.cfg.Policies.Missing()
 		s.cfg.Report.WarnIf("policy missing", "all new connections from the mesh are denied until this gateway has the current policy "+
 			"(bring back a gateway that has it, or run meshd policy set on an issuer that this gateway accepts)", missing)
 		if mustDeny := missing != nil; mustDeny != denying {
@@ -70,10 +71,10 @@ func (s *Service) Run(ctx context.Context) error {
 //
 // If the current policy was signed under a replaced root CA key, a signer fetches nothing, and signs that policy again.
 func (s *Service) updatePolicy(ctx context.Context) (err error) {
-	current := s.cfg.Registry.Policy().Policy
+	current := s.cfg.Policies.Current().Policy
 	root := s.cfg.Self.Root
 	isSigner := s.checkSigner() == nil
-	disowned := s.cfg.Registry.Disowned(s.cfg.Registry.Policy())
+	disowned := s.cfg.Policies.Disowned(s.cfg.Policies.Current())
 	underReplacedRoot := current.Raw != nil && current.Delegation.Epoch < root.Epoch()
 	if underReplacedRoot && isSigner && !disowned {
 		// Gateways refuse an ACL that was signed under a replaced root CA, so sign it again.
@@ -81,7 +82,7 @@ func (s *Service) updatePolicy(ctx context.Context) (err error) {
 			current.Time = s.cfg.Self.Now()
 		}
 		defer s.Trigger()
-		return s.sign(current, s.cfg.Registry.OfferPolicy)
+		return s.sign(current, s.cfg.Policies.Offer)
 	}
 	ahead := slices.DeleteFunc(s.cfg.Registry.All(), func(r *record.Record) bool {
 		newer := r.Policy.After(current.Stamp)
@@ -121,13 +122,13 @@ func (s *Service) fetch(ctx context.Context, from *record.Record) error {
 // The registry refuses a policy that was signed under a replaced root CA key. The gateway that ran the recovery may have
 // missed such a policy, and kept an earlier policy instead. A signer then signs the missed policy again with its present key.
 func (s *Service) accept(raw []byte) error {
-	err := s.cfg.Registry.OfferPolicy(raw)
+	err := s.cfg.Policies.Offer(raw)
 	if err == nil || s.checkSigner() != nil {
 		return err
 	}
 	defer s.cfg.Membership.HoldKeys()() // a recovery that is still running may declare the old keys stolen
-	if missed, ok := s.cfg.Registry.MissedPolicy(raw); ok {
-		return s.sign(missed, s.cfg.Registry.OfferPolicy)
+	if missed, ok := s.cfg.Policies.Missed(raw); ok {
+		return s.sign(missed, s.cfg.Policies.Offer)
 	}
 	return err
 }
@@ -138,6 +139,6 @@ func (s *Service) HandlePolicy(_ context.Context, from trust.GatewayID, _ peerap
 		s.cfg.Report.Count("api.refused")
 		return errOtherOrganisation
 	}
-	resp.Object = s.cfg.Registry.Policy().Raw
+	resp.Object = s.cfg.Policies.Current().Raw
 	return nil
 }

@@ -167,7 +167,7 @@ func (s *Service) signerFacts() signerFacts {
 	registry := s.cfg.Registry
 	isForeign := func(r *record.Record) bool { return !registry.SameOrganisation(r) }
 	return signerFacts{
-		list:    registry.SignerList(),
+		list:    s.cfg.Signers.Own(),
 		epoch:   s.cfg.Self.Root.Epoch(),
 		issuers: registry.Issuers(),
 		expired: slices.DeleteFunc(slices.Clone(registry.Expired()), func(r *record.Record) bool { return !r.Issues || isForeign(r) }),

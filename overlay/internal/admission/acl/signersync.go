@@ -36,7 +36,7 @@ func (s *Service) compare(r *record.Record, ours record.SignerDigests) compariso
 
 // otherSignerLists returns the live peers whose signer lists differ from the lists here.
 func (s *Service) otherSignerLists() []*record.Record {
-	ours := s.cfg.Registry.SignerDigests()
+	ours := s.cfg.Signers.Digests()
 	return slices.DeleteFunc(s.cfg.Registry.All(), func(r *record.Record) bool {
 		return r.Signers == record.SignerDigests{} || r.Signers.All == ours.All || !s.cfg.Peers.Alive(r.ID)
 	})
@@ -44,7 +44,7 @@ func (s *Service) otherSignerLists() []*record.Record {
 
 // syncSigners fetches the signer lists from some of the peers that have other lists. Only Run calls it.
 func (s *Service) syncSigners(ctx context.Context) {
-	ours := s.cfg.Registry.SignerDigests()
+	ours := s.cfg.Signers.Digests()
 	maps.DeleteFunc(s.compared, func(id trust.GatewayID, _ comparison) bool { return !s.cfg.Peers.Alive(id) })
 	candidates := slices.DeleteFunc(s.otherSignerLists(), func(r *record.Record) bool { return s.compared[r.ID] == s.compare(r, ours) })
 	for _, r := range peers.Sample(candidates, fetchTries) {
@@ -68,7 +68,7 @@ func (s *Service) fetchSigners(ctx context.Context, from *record.Record) bool {
 		if err != nil {
 			return false
 		}
-		if err := s.cfg.Registry.OfferSigners(resp.Records); err != nil {
+		if err := s.cfg.Signers.Offer(resp.Records); err != nil {
 			s.cfg.Report.Count("policy.refused")
 			s.cfg.Report.Refuse(from.Chain.Certificate.Gateway, "%v", err)
 		}
@@ -83,7 +83,7 @@ func (s *Service) fetchSigners(ctx context.Context, from *record.Record) bool {
 // HandleSigners answers peerapi.OpSigners for any member, because every gateway enforces the revoked keys.
 // req.Since is the index of the first version to send. resp.Version is the index of the next page, or zero on the last page.
 func (s *Service) HandleSigners(_ context.Context, _ trust.GatewayID, req peerapi.Request, resp *peerapi.Response) error {
-	all := s.cfg.Registry.SignerVersions()
+	all := s.cfg.Signers.Versions()
 	size := 0
 	for n := req.Since; n < uint64(len(all)); n++ {
 		if size >= signerPage {

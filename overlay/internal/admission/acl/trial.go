@@ -60,7 +60,7 @@ func (s *Service) openTrial() (trial, bool) {
 		s.trial.Store(&t)
 	})
 	t := *s.trial.Load()
-	p := s.cfg.Registry.Policy()
+	p := s.cfg.Policies.Current()
 	if t.Deadline.IsZero() {
 		return t, false
 	}
@@ -78,7 +78,7 @@ func (s *Service) AwaitsConfirmation() bool {
 
 // unconfirmedElsewhere reports whether another issuer rolls back the current ACL unless it is confirmed there.
 func (s *Service) unconfirmedElsewhere() bool {
-	p := s.cfg.Registry.Policy()
+	p := s.cfg.Policies.Current()
 	return slices.ContainsFunc(s.cfg.Registry.Issuers(), func(r *record.Record) bool {
 		return r.ID != s.cfg.Self.ID && r.Capabilities&record.PolicyUnconfirmed != 0 && r.Policy == p.Stamp
 	})
@@ -104,13 +104,13 @@ func (s *Service) saveTrial(t trial) (err error) {
 
 // checkTrial returns an error if this gateway has no confirmed ACL to roll back to.
 func (s *Service) checkTrial() error {
-	if err := s.cfg.Registry.PolicyMissing(); err != nil {
+	if err := s.cfg.Policies.Missing(); err != nil {
 		return fmt.Errorf("this gateway has no policy to roll back to: %w", err)
 	}
 	if s.unconfirmedElsewhere() { // only that issuer has the last confirmed ACL
 		return fmt.Errorf("the policy in effect is not confirmed, so it is no policy to roll back to: "+
 			"confirm it on %s, wait for its rollback, or set the new policy there",
-			s.cfg.Registry.Policy().By)
+			s.cfg.Policies.Current().By)
 	}
 	return nil
 }
@@ -119,7 +119,7 @@ func (s *Service) checkTrial() error {
 func (s *Service) nextTrial(next trust.Policy, within time.Duration) trial {
 	t, open := s.openTrial()
 	if !open {
-		t = trial{Confirmed: s.cfg.Registry.Policy().Text, First: next.Time}
+		t = trial{Confirmed: s.cfg.Policies.Current().Text, First: next.Time}
 	}
 	t.Last = next.Time
 	t.Deadline = s.cfg.Self.Now().Add(within)
@@ -135,7 +135,7 @@ func (s *Service) signOnTrial(next trust.Policy, within time.Duration) error {
 	if err := s.saveTrial(s.nextTrial(next, within)); err != nil {
 		return err
 	}
-	if err := s.sign(next, s.cfg.Registry.StorePolicy); err != nil {
+	if err := s.sign(next, s.cfg.Policies.OfferOwn); err != nil {
 		return errors.Join(err, s.saveTrial(before))
 	}
 	return nil
@@ -267,8 +267,8 @@ func (s *Service) rollBack() error {
 	t, due := s.isDue()
 	if due {
 		// The rollback gets the earliest time that replaces the unconfirmed ACL, so a later ACL of another issuer stays in force.
-		back := trust.Policy{Text: t.Confirmed, By: s.cfg.Self.Certificate().Gateway, Time: s.cfg.Registry.Policy().Time.Add(time.Second)}
-		if err := s.sign(back, s.cfg.Registry.OfferPolicy); err != nil {
+		back := trust.Policy{Text: t.Confirmed, By: s.cfg.Self.Certificate().Gateway, Time: s.cfg.Policies.Current().Time.Add(time.Second)}
+		if err := s.sign(back, s.cfg.Policies.Offer); err != nil {
 			return err
 		}
 		s.cfg.Report.Log.Warn("policy was not confirmed and is rolled back")
@@ -278,7 +278,7 @@ func (s *Service) rollBack() error {
 		t.Author.RolledBack = true
 		_ = s.recordHistory(issuer, t.Author) // After an error, the history only attributes the rollback to a command instead of the file.
 	}
-	// OfferPolicy enforces the ACL even with a full disk. fileTrial must stay until that ACL is stored.
+	// Offer enforces the ACL even with a full disk. fileTrial must stay until that ACL is stored.
 	if _, open := s.openTrial(); !open && s.cfg.Self.Flush() == nil {
 		_ = s.saveTrial(trial{}) // the next pass tries again
 	}

@@ -40,9 +40,9 @@ func (i *Issuer) limitsLocked(now time.Time) []Limit {
 			revocations++
 		}
 	}
-	if registry := i.cfg.Registry; registry != nil {
-		revocations += len(registry.RevocationsUnder(i.delegation))
-		running += registry.Running(i.delegation)
+	if i.cfg.Registry != nil {
+		revocations += len(i.cfg.Revocations.Under(i.delegation))
+		running += i.cfg.Registry.Running(i.delegation)
 	}
 	const ephemeral = "use ephemeral tickets for short-lived gateways"
 	return []Limit{

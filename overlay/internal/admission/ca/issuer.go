@@ -12,7 +12,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
-	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/meshdb"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 )
 
@@ -38,13 +38,15 @@ type Listener interface {
 
 // Config is what an Issuer works with. Store and Root are required.
 type Config struct {
-	Store    state.Store
-	Root     *trust.Root
-	Registry *peers.Registry  // the records and revocations of the mesh; nil means that none are known
-	Listener Listener         // required by Redeem
-	Lifetime time.Duration    // of certificates; zero means CertificateLifetime
-	Now      func() time.Time // for the methods that are not given the time; nil means time.Now
-	Previous *Issuer          // the issuer that this one replaces in a running gateway, if any
+	Store       state.Store
+	Root        *trust.Root
+	Registry    Registry // nil, like the next two fields, means that nothing is known of the mesh
+	Revocations Revocations
+	Signers     Signers
+	Listener    Listener         // required by Redeem
+	Lifetime    time.Duration    // of certificates; zero means CertificateLifetime
+	Now         func() time.Time // for the methods that are not given the time; nil means time.Now
+	Previous    *Issuer          // the issuer that this one replaces in a running gateway, if any
 }
 
 // Issuer is an intermediate CA: an issuing key, its delegation by the root CA, and a ledger. Safe for concurrent use.
@@ -115,11 +117,14 @@ func offline[T any](store state.Store, f func(*state.Identity, *Issuer) (T, erro
 	if err != nil {
 		return none, err
 	}
-	registry, err := peers.ReadRegistry(self)
+	db, err := meshdb.Read(self)
 	if err != nil {
 		return none, err
 	}
-	i, err := Load(Config{Store: self.Store, Root: self.Root, Registry: registry, Now: self.Now})
+	i, err := Load(Config{
+		Store: self.Store, Root: self.Root, Registry: db.Registry, Now: self.Now,
+		Revocations: db.Revocations, Signers: db.Signers,
+	})
 	if err != nil {
 		return none, err
 	}
@@ -216,7 +221,7 @@ func (i *Issuer) recordsWith(hosts ...string) []*record.Record {
 
 // revoked reports whether the registry has a revocation for a chain, or a draft has removed the holder of the chain.
 func (i *Issuer) revoked(chain trust.Chain) bool {
-	inRegistry := i.cfg.Registry != nil && i.cfg.Registry.Revoked(chain)
+	inRegistry := i.cfg.Registry != nil && i.cfg.Revocations.Revoked(chain)
 	return inRegistry || i.removedInDraft(chain.Certificate)
 }
 

@@ -51,7 +51,10 @@ func newFounder(t testing.TB) *founder {
 
 func (f *founder) restart() {
 	f.local.Restart()
-	f.Issuer = statetest.Must(Load(Config{Store: f.local.Store, Root: f.local.Self.Root, Registry: f.local.Registry, Listener: f, Now: f.local.Now}))
+	f.Issuer = statetest.Must(Load(Config{
+		Store: f.local.Store, Root: f.local.Self.Root, Registry: f.local.Registry, Listener: f, Now: f.local.Now,
+		Revocations: f.local.Revocations, Signers: f.local.Signers,
+	}))
 }
 
 func (f *founder) mustTicket(site string, texts ...string) Ticket {

@@ -187,11 +187,11 @@ func TestCancelEndsRenewalsAlsoAfterARestore(t *testing.T) {
 	if _, err := f.Renew(r.chain, f.now); err == nil {
 		t.Error("renewed after the cancellation")
 	}
-	statetest.Must(0, f.local.Registry.MergeRevocations(statetest.Must(f.SignRevocations(f.now))))
+	statetest.Must(0, f.local.Revocations.Merge(statetest.Must(f.SignRevocations(f.now))))
 	statetest.Must(0, f.local.Store.Save(fileLedger, backup))
 	f.restart()
-	if _, err := f.Renew(r.chain, f.now); err == nil || !f.local.Registry.Revoked(r.chain) {
-		t.Errorf("after a restore: renewal %v, revoked %t", err, f.local.Registry.Revoked(r.chain))
+	if _, err := f.Renew(r.chain, f.now); err == nil || !f.local.Revocations.Revoked(r.chain) {
+		t.Errorf("after a restore: renewal %v, revoked %t", err, f.local.Revocations.Revoked(r.chain))
 	}
 }
 
@@ -214,9 +214,9 @@ func TestEachTermOfATicketWorksAlone(t *testing.T) {
 	r := f.wantJoin(routers, "router-1 [10.2.0.0/16]")
 	f.wantJoin(routers, "router-2 [10.2.0.0/16]")
 	statetest.Must(f.CancelTicket(f.Tickets()[0].ID))
-	statetest.Must(0, f.local.Registry.MergeRevocations(statetest.Must(f.SignRevocations(f.now))))
+	statetest.Must(0, f.local.Revocations.Merge(statetest.Must(f.SignRevocations(f.now))))
 	f.wantNoJoin("after the cancellation", routers, trust.EnrolUnknownTicket)
-	if next, err := f.Renew(r.chain, f.now); err != nil || next.Certificate.Ephemeral || f.local.Registry.Revoked(next) {
+	if next, err := f.Renew(r.chain, f.now); err != nil || next.Certificate.Ephemeral || f.local.Revocations.Revoked(next) {
 		t.Errorf("a permanent member of a cancelled ticket: %v", err)
 	}
 

@@ -173,7 +173,7 @@ func (i *Issuer) delegateLocked(t *ledgerTicket, key [32]byte, now time.Time) (*
 		return nil, err
 	}
 	errs := []error{root.CheckTerms(d), o.CheckFree(i.unrevokedRecords())}
-	if i.cfg.Registry != nil && i.cfg.Registry.OrganisationRemoved(o.Name) {
+	if i.cfg.Registry != nil && i.cfg.Revocations.OrganisationRemoved(o.Name) {
 		errs = append(errs, ErrOrganisationRevoked)
 	}
 	for _, other := range i.otherOrganisationsLocked(t, now) {

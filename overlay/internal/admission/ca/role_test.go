@@ -88,6 +88,8 @@ func TestDomainOfAnotherOrganisationIsRefused(t *testing.T) {
 	local := peerstest.Open(authority, authority.Gateway("gw-one", "one", "10.1.0.0/16"))
 	issuer := newFounder(t).Issuer
 	issuer.cfg.Registry = local.Registry
+	issuer.cfg.Revocations = local.Revocations
+	issuer.cfg.Signers = local.Signers
 	authority.Organisation("uni")
 	foreign := authority.Gateway("gw-uni", "uni", "10.3.0.0/16")
 	foreign.Renew(func(c *trust.Certificate) { c.Domains = []string{"uni.example"} })

@@ -21,7 +21,7 @@ const maxKept = 2560
 
 // SignSigners signs the organisation's signer list with further entries.
 func (i *Issuer) SignSigners(more trust.SignerList) ([]byte, error) {
-	list := i.cfg.Registry.SignerList().Merge(more)
+	list := i.cfg.Signers.Own().Merge(more)
 	return trust.SignerVersion{Delegation: i.delegation, List: list}.Sign(i.cfg.Root.ID(), i.key)
 }
 
@@ -30,7 +30,7 @@ func (i *Issuer) SignSigners(more trust.SignerList) ([]byte, error) {
 // The result repeats the earlier revocations, without the certificates that no member uses any more.
 func (i *Issuer) KeyRevocations(keys []trust.IssuingKey) []trust.KeyRevocation {
 	keys = slices.Clone(keys)
-	for _, v := range i.cfg.Registry.SignerList().Revoked {
+	for _, v := range i.cfg.Signers.Own().Revoked {
 		keys = append(keys, v.IssuingKey)
 	}
 	// The leaves come last, so they are the first to be cut off at maxKept. A leaf can join again.
@@ -72,7 +72,7 @@ func (i *Issuer) unstartedTerms() (terms []trust.Terms) {
 // that adds the key of successor. The old issuing key, which is still in the store, signs that version, even if its root CA
 // was replaced. HandOver returns nil unless the old key is a signer.
 func HandOver(cfg Config, successor *trust.Delegation) ([]byte, error) {
-	list := cfg.Registry.SignerList()
+	list := cfg.Signers.Own()
 	if !list.HasDocument() {
 		return nil, nil
 	}
@@ -104,7 +104,7 @@ func HandOver(cfg Config, successor *trust.Delegation) ([]byte, error) {
 // and the version has a proof of the recovery key.
 func (i *Issuer) RecoverSigner(gateway string, recovery ed25519.PrivateKey) ([]byte, error) {
 	d := i.delegation
-	list := i.cfg.Registry.SignerList()
+	list := i.cfg.Signers.Own()
 	raw, err := HandOver(i.cfg, d)
 	if raw != nil || err != nil {
 		return raw, err
@@ -124,10 +124,10 @@ func (i *Issuer) signersForReply() ([][]byte, error) {
 	if i.cfg.Registry == nil {
 		return nil, nil
 	}
-	if all := i.cfg.Registry.SignerVersions(); len(bytes.Join(all, nil)) <= most {
+	if all := i.cfg.Signers.Versions(); len(bytes.Join(all, nil)) <= most {
 		return all, nil
 	}
-	if isEmpty := i.cfg.Registry.SignerList().Digest() == [16]byte{}; isEmpty {
+	if isEmpty := i.cfg.Signers.Own().Digest() == [16]byte{}; isEmpty {
 		return nil, nil
 	}
 	raw, err := i.SignSigners(trust.SignerList{})
@@ -142,7 +142,7 @@ func (i *Issuer) learnsFrom(chain trust.Chain) bool {
 
 // ofRevokedKey reports whether the issuing key of a chain is revoked, and the revocation has not kept the certificate.
 func (i *Issuer) ofRevokedKey(chain trust.Chain) bool {
-	return i.cfg.Registry != nil && i.cfg.Registry.SignerListOf(chain.Delegation).Revokes(chain)
+	return i.cfg.Registry != nil && i.cfg.Signers.Of(chain.Delegation).Revokes(chain)
 }
 
 // vouchesFor reports whether the ledger alone shows that the holder of a certificate is a permanent member and no issuer.

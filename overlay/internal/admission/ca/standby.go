@@ -84,7 +84,7 @@ func (i *Issuer) redeemsLocked(t *ledgerTicket) bool {
 	if err != nil || !i.sharesLedger(d) || i.revoked(AnyChain(*d)) {
 		return false
 	}
-	keyRevoked := i.cfg.Registry != nil && i.cfg.Registry.KeyRevoked(d)
+	keyRevoked := i.cfg.Registry != nil && i.cfg.Revocations.KeyRevoked(d)
 	return !keyRevoked
 }
 

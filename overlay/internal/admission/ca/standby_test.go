@@ -16,7 +16,10 @@ import (
 // standby returns an issuer with a ledger of its own, which has merged that of f.
 func (f *founder) standby() *founder {
 	other := &founder{t: f.t, local: f.local, now: f.now}
-	other.Issuer = New(Config{Store: new(statetest.Store), Root: f.local.Self.Root, Registry: f.local.Registry, Listener: other}, f.key, f.delegation, nil)
+	other.Issuer = New(Config{
+		Store: new(statetest.Store), Root: f.local.Self.Root, Registry: f.local.Registry, Listener: other,
+		Revocations: f.local.Revocations, Signers: f.local.Signers,
+	}, f.key, f.delegation, nil)
 	other.mergeFrom(f)
 	return other
 }

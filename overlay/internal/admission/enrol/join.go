@@ -26,7 +26,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/overlay/internal/admission/ca"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
-	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/meshdb"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 )
 
@@ -151,11 +151,11 @@ func isRemoved(store state.Store, now func() time.Time) (bool, error) {
 	if err != nil {
 		return false, err
 	}
-	registry, err := peers.ReadRegistry(self)
+	db, err := meshdb.Read(self)
 	if err != nil {
 		return false, err
 	}
-	return registry.Revoked(self.Chain()), nil
+	return db.Revocations.Revoked(self.Chain()), nil
 }
 
 // PublicKey returns the identity key, in base64, that a later Join with this empty store will use. It creates the keys if necessary.

@@ -37,7 +37,10 @@ func newServer() (*Server, *trust.Ticket) {
 	statetest.Must(ca.Init(l.Store, ca.InitRequest{Mesh: "planet", First: ca.FirstGateway{Site: "one"}, Now: time.Now}))
 	ticket := statetest.Must(ca.NewTicketOffline(l.Store, ca.TicketRequest{Site: "two"}, []netip.AddrPort{netip.MustParseAddrPort("192.0.2.1:17946")}))
 	l.Restart()
-	m := statetest.Must(membership.Open(membership.Config{Self: l.Self, Report: l.Report, Registry: l.Registry}))
+	m := statetest.Must(membership.Open(membership.Config{
+		Self: l.Self, Report: l.Report, Registry: l.Registry,
+		Revocations: l.Revocations, Signers: l.Signers,
+	}))
 	return New(Config{Self: l.Self, Report: l.Report, Prober: path.New(path.Config{Self: l.Self.ID}), Streams: new(credits), Membership: m}), ticket.Parsed
 }
 

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
-	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/meshdb"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 )
 
@@ -21,7 +21,7 @@ func Joined(store state.Store, t *trust.Ticket, now func() time.Time) (Result, b
 	if chain.Certificate.Ticket != t.ID && !foundedByTicket {
 		return Result{}, false
 	}
-	if registry, err := peers.ReadRegistry(self); err != nil || registry.Revoked(chain) {
+	if db, err := meshdb.Read(self); err != nil || db.Revocations.Revoked(chain) {
 		return Result{}, false
 	}
 	return resultOf(self.Root, chain.Certificate), true

@@ -27,7 +27,7 @@ type Streams interface {
 type Config struct {
 	Self       *state.Identity
 	Report     *telemetry.Reporter
-	Registry   *peers.Registry
+	Registry   Registry
 	Prober     *path.Prober
 	Streams    Streams
 	Membership *membership.Service

@@ -68,7 +68,7 @@ func (s *Service) fetchRevocations(ctx context.Context, request []byte) {
 	ask := peerapi.Same(peerapi.Request{Op: peerapi.OpRenewExpired, Object: request})
 	for _, result := range s.api.AskAll(ctx, peerapi.Timeout/2, peers.Sample(members, revocationPeers), ask) {
 		if reply, err := trust.DecodeRenewalReply(result.Response.Object); err == nil {
-			_ = s.registry.MergeRevocations(reply.Revocations) // the registry counts an invalid revocation
+			_ = s.revocations.Merge(reply.Revocations) // the registry counts an invalid revocation
 		}
 	}
 }

@@ -20,7 +20,10 @@ type operation func(t *testing.T, issuer, member *gateway) (do func() error, don
 func (g *gateway) restart(t *testing.T) {
 	l := g.local
 	l.Restart()
-	g.Service = statetest.Must(Open(Config{Self: l.Self, Report: l.Report, Registry: l.Registry, Peers: l.Table, API: g.api, Listener: g}))
+	g.Service = statetest.Must(Open(Config{
+		Self: l.Self, Report: l.Report, Registry: l.Registry, Peers: l.Table, API: g.api, Listener: g,
+		Revocations: l.Revocations, Signers: l.Signers,
+	}))
 	if err := g.Resume(); err != nil {
 		t.Fatal(err)
 	}
@@ -107,10 +110,10 @@ func TestRecoveryIsCompleteOrNotBegun(t *testing.T) {
 				facts := map[string]bool{
 					"old secret used": !works(req.Secret), "new secret works": works(req.Next), "root key": g.hasRootKey(),
 					"issuer":      g.Issuer() != nil && g.Issuer().Delegation().Epoch == 1,
-					"certificate": g.self.Chain().Delegation.Epoch == 1, "without": g.registry.Revoked(without.Chain),
+					"certificate": g.self.Chain().Delegation.Epoch == 1, "without": g.revocations.Revoked(without.Chain),
 				}
 				if stolen {
-					facts["stolen"] = g.registry.Revoked(offline.Chain)
+					facts["stolen"] = g.revocations.Revoked(offline.Chain)
 				}
 				return all(t, facts)
 			}
@@ -124,7 +127,7 @@ func TestKeyRotationIsCompleteOrNotBegun(t *testing.T) {
 		atEveryWrite(t, func(t *testing.T, issuer, g *gateway) (func() error, func() bool) {
 			if atIssuer {
 				issuer.local.Add(g.local.Gateway.Record())
-				statetest.Must(issuer.registry.PutOwn(issuer.local.Gateway.Record()))
+				statetest.Must(issuer.local.Registry.PutOwn(issuer.local.Gateway.Record()))
 				g = issuer
 			}
 			old := g.self

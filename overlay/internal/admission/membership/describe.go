@@ -30,10 +30,10 @@ func (s *Service) DescribeRootCA() RootCA {
 	seen := map[string]bool{"": true} // the founder's organisation is not listed if it has no name
 	for _, r := range records {
 		switch d := r.Chain.Delegation; {
-		case s.registry.KeyRevoked(d):
+		case s.revocations.KeyRevoked(d):
 			continue
 		case seen[d.Organisation]: // a later delegation has described the organisation
-		case s.registry.Revoked(ca.AnyChain(*d)):
+		case s.revocations.Revoked(ca.AnyChain(*d)):
 			out.Revoked = append(out.Revoked, d.Organisation)
 		default:
 			out.Organisations = append(out.Organisations, ca.OrganisationOf(d))

@@ -35,7 +35,7 @@ func (s *Service) RenewalRequest() ([]byte, error) {
 }
 
 // removed reports whether a revocation covers this gateway itself. A revoked issuing key alone does not count.
-func (s *Service) removed() bool { return len(s.registry.RevocationsAgainst(s.self.Chain())) > 0 }
+func (s *Service) removed() bool { return len(s.revocations.Against(s.self.Chain())) > 0 }
 
 // AcceptRenewalReply verifies and applies the reply to a RenewalRequest. It returns nil if the certificate is renewed.
 func (s *Service) AcceptRenewalReply(raw []byte) error {
@@ -62,7 +62,7 @@ func (s *Service) acceptReply(raw []byte) error {
 		s.report.Count("renewal.format")
 		return err
 	}
-	if err := s.registry.MergeRevocations(slices.Concat(reply.Epochs, reply.Revocations)); err != nil {
+	if err := s.revocations.Merge(slices.Concat(reply.Epochs, reply.Revocations)); err != nil {
 		return err
 	}
 	if reply.Successor != nil {
@@ -142,7 +142,7 @@ func (s *Service) answerRenewal(ctx context.Context, raw []byte, mayForward bool
 
 // canRenew reports whether this gateway's issuer i is responsible for a chain, and this gateway is not revoked.
 func (s *Service) canRenew(i *ca.Issuer, chain trust.Chain) bool {
-	return i.Delegation().SameOrganisation(chain.Delegation) && !s.registry.Revoked(s.self.Chain())
+	return i.Delegation().SameOrganisation(chain.Delegation) && !s.revocations.Revoked(s.self.Chain())
 }
 
 // checkRenewal does the checks of a renewal request that need no ledger, so that any gateway can refuse the request.
@@ -151,7 +151,7 @@ func (s *Service) checkRenewal(q *trust.RenewalRequest) (trust.RenewalReply, err
 	c := q.Chain.Certificate
 	now := s.self.Now()
 	asking := &record.Record{Chain: q.Chain}
-	if revocations := s.registry.RevocationsAgainst(q.Chain); len(revocations) > 0 {
+	if revocations := s.revocations.Against(q.Chain); len(revocations) > 0 {
 		return trust.RenewalReply{Revocations: revocations}, errors.New("this gateway was removed from the mesh")
 	}
 	if q.Time.Sub(now).Abs() > trust.Tolerance {
@@ -169,7 +169,7 @@ func (s *Service) checkRenewal(q *trust.RenewalRequest) (trust.RenewalReply, err
 	switch {
 	case c.Ephemeral:
 		return trust.RenewalReply{}, errors.New("an ephemeral member must join again")
-	case !errors.Is(s.self.Root.ValidAt(q.Chain, now), trust.ErrExpired) && !s.registry.KeyRevoked(q.Chain.Delegation):
+	case !errors.Is(s.self.Root.ValidAt(q.Chain, now), trust.ErrExpired) && !s.revocations.KeyRevoked(q.Chain.Delegation):
 		return trust.RenewalReply{}, errors.New("the certificate has not expired")
 	}
 	return trust.RenewalReply{}, nil

@@ -34,7 +34,7 @@ func (s *Service) Widen(ctx context.Context, req ca.WidenRequest) (ca.GrantChang
 	for _, r := range s.registry.All() {
 		isNamed := r.Chain.Certificate.Gateway == req.Gateway && s.registry.SameOrganisation(r)
 		isSuccessor := func(m ca.Member) bool { return m.Gateway == req.Gateway && m.ID != r.ID.String() }
-		if isNamed && s.registry.Revoked(r.Chain) && !slices.ContainsFunc(i.Members(), isSuccessor) {
+		if isNamed && s.revocations.Revoked(r.Chain) && !slices.ContainsFunc(i.Members(), isSuccessor) {
 			return ca.GrantChange{}, fmt.Errorf("gateway %s: its certificate was revoked: %w", req.Gateway, peers.ErrUnknownGateway)
 		}
 	}
@@ -81,7 +81,7 @@ func (s *Service) remind(ctx context.Context) {
 		}
 		c := r.Chain.Certificate
 		isDown := !s.peers.Alive(r.ID) && r.ID != s.self.ID
-		if isDown || s.registry.Revoked(r.Chain) {
+		if isDown || s.revocations.Revoked(r.Chain) {
 			continue
 		}
 		var err error

@@ -40,7 +40,7 @@ func (s *Service) renewLeaf(ctx context.Context) error {
 // answerLeaf answers the verified renewal request of a leaf, whose certificate need not have expired. This gateway renews
 // the certificate if it can, and else passes the request to an issuer if mayForward is set.
 func (s *Service) answerLeaf(ctx context.Context, old trust.Chain, request []byte, mayForward bool) (reply trust.RenewalReply, err error) {
-	reply.Revocations = s.registry.RevocationsAgainst(old)
+	reply.Revocations = s.revocations.Against(old)
 	if len(reply.Revocations) > 0 {
 		return reply, errors.New("this leaf was removed from the mesh")
 	}

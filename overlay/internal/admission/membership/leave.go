@@ -21,7 +21,7 @@ func (s *Service) Leave(ctx context.Context) error {
 	if s.self.Certificate().Ephemeral {
 		return errEphemeral
 	}
-	if !s.registry.Revoked(s.self.Chain()) {
+	if !s.revocations.Revoked(s.self.Chain()) {
 		err := s.tryIssuers(func(id trust.GatewayID) error {
 			ctx, cancel := context.WithTimeout(ctx, peerapi.Timeout)
 			defer cancel()
@@ -29,7 +29,7 @@ func (s *Service) Leave(ctx context.Context) error {
 			if err != nil {
 				return err
 			}
-			return s.registry.MergeRevocations([][]byte{resp.Object})
+			return s.revocations.Merge([][]byte{resp.Object})
 		})
 		if err != nil {
 			return err
@@ -50,7 +50,7 @@ func (s *Service) HandleLeave(_ context.Context, from trust.GatewayID, _ peerapi
 		return ca.ErrNotIssuer
 	}
 	r, ok := s.registry.Get(from)
-	if !ok || s.registry.Revoked(r.Chain) || !r.Chain.Delegation.SameOrganisation(i.Delegation()) {
+	if !ok || s.revocations.Revoked(r.Chain) || !r.Chain.Delegation.SameOrganisation(i.Delegation()) {
 		return peers.ErrUnknownGateway
 	}
 	c := r.Chain.Certificate
@@ -65,7 +65,7 @@ func (s *Service) HandleLeave(_ context.Context, from trust.GatewayID, _ peerapi
 	fresh, err := s.signRevocations(i)
 	s.leaving = append(s.leaving, fresh...)
 	s.ledgerChanged()
-	proof := s.registry.RevocationsAgainst(r.Chain)
+	proof := s.revocations.Against(r.Chain)
 	if len(proof) == 0 { // an error of signRevocations matters only if this gateway's revocation is missing
 		return err
 	}
@@ -82,6 +82,6 @@ func (s *Service) enforceLeaves(ctx context.Context) {
 	s.leaveMu.Unlock()
 	if len(leaving) > 0 {
 		loop.Sleep(ctx, time.Second)
-		s.registry.EnforceRevocations(leaving)
+		s.revocations.Enforce(leaving)
 	}
 }

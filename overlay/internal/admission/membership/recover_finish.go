@@ -110,11 +110,11 @@ func (s *Service) remainingSteps(
 func (s *Service) finishRecovery(
 	ctx context.Context, steps recoverySteps, members []*record.Record, wait time.Duration,
 ) (behind []*record.Record, err error) {
-	_ = s.registry.MergeRevocations(steps.Without) // enforces them even if the write fails; FlushRevocations repeats the write
+	_ = s.revocations.Merge(steps.Without) // enforces them even if the write fails; Flush repeats the write
 	// If a later recovery has replaced the epoch, or this gateway is no issuer, only the revocations remain to be done.
 	if i := s.Issuer(); steps.Epoch == s.self.Root.Epoch() && i != nil {
 		if steps.Signers != nil {
-			s.report.WarnIf("signer list", "the new issuing key is no signer", s.registry.OfferSigners([][]byte{steps.Signers}))
+			s.report.WarnIf("signer list", "the new issuing key is no signer", s.signers.Offer([][]byte{steps.Signers}))
 			s.countersign(i)
 		}
 		if s.outdated() {
@@ -132,7 +132,7 @@ func (s *Service) finishRecovery(
 	if err := s.self.SaveTime(); err != nil && len(behind) > 0 {
 		return behind, err
 	}
-	if err := errors.Join(s.registry.MergeRevocations(steps.Stolen), s.registry.FlushRevocations()); err != nil {
+	if err := errors.Join(s.revocations.Merge(steps.Stolen), s.revocations.Flush()); err != nil {
 		return behind, err
 	}
 	return behind, cmp.Or(s.self.Store.Delete(fileRecovery), s.self.Checkpoint())
@@ -145,7 +145,7 @@ func (s *Service) resumeRecovery() error {
 	if err := state.LoadJSON(s.self.Store, fileRecovery, &steps); err != nil || steps.Epoch == 0 { // 0: no recovery is pending
 		return err
 	}
-	_, _ = s.registry.StoreRevocations(steps.Without) // finishRecovery flushes them
+	_, _ = s.revocations.Store(steps.Without) // finishRecovery flushes them
 	s.recovering.Fire()
 	return nil
 }

@@ -78,7 +78,7 @@ func (s *Service) unusable(now time.Time) bool {
 func (s *Service) outdated() bool {
 	d := s.self.Chain().Delegation
 	i := s.Issuer()
-	if s.registry.KeyRevoked(d) && i == nil && !s.removed() {
+	if s.revocations.KeyRevoked(d) && i == nil && !s.removed() {
 		return true
 	}
 	if d.Epoch < s.self.Root.Epoch() {
@@ -159,7 +159,7 @@ func (s *Service) adopt(from string, chain trust.Chain) error {
 
 // store verifies a renewed certificate and makes it the current one. It does not tell the listener.
 func (s *Service) store(from string, chain trust.Chain) error {
-	if s.registry.KeyRevoked(chain.Delegation) {
+	if s.revocations.KeyRevoked(chain.Delegation) {
 		return fmt.Errorf("the issuing key of the new certificate is %w", trust.ErrRevoked)
 	}
 	if err := s.self.Adopt(chain.Delegation.Raw(), chain.Certificate.Raw()); err != nil {

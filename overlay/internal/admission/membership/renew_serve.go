@@ -23,7 +23,7 @@ func (s *Service) HandleRenew(ctx context.Context, from trust.GatewayID, req pee
 		return err
 	}
 	r, ok := s.registry.Get(from)
-	if !ok || !s.registry.SameOrganisation(r) || s.registry.Revoked(r.Chain) {
+	if !ok || !s.registry.SameOrganisation(r) || s.revocations.Revoked(r.Chain) {
 		return peers.ErrUnknownGateway
 	}
 	name := r.Chain.Certificate.Gateway

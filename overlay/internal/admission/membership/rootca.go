@@ -115,7 +115,7 @@ func (s *Service) encodeProposal(p Proposal) (trust.Proposal, error) {
 		return trust.Proposal{}, err
 	}
 	d := o.Delegation(key, s.self.Root.Epoch(), s.self.Now())
-	if s.registry.OrganisationRemoved(o.Name) {
+	if s.revocations.OrganisationRemoved(o.Name) {
 		return trust.Proposal{}, ca.ErrOrganisationRevoked
 	}
 	return d.Proposal()
@@ -153,7 +153,7 @@ func (s *Service) Install(ctx context.Context, r ca.SigningRequest) error {
 			return errors.New("this gateway cannot distribute its own removal; install it at another organisation")
 		}
 		s.report.Audit(telemetry.Authority, "", "", "organisation %s is removed", revocation.Target)
-		return errors.Join(s.registry.MergeRevocations([][]byte{r.Payload.Signed}), s.registry.FlushRevocations())
+		return errors.Join(s.revocations.Merge([][]byte{r.Payload.Signed}), s.revocations.Flush())
 	}
 	key, err := state.LoadSigningKey(s.self.Store, fileCandidate)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {

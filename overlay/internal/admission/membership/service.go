@@ -37,14 +37,16 @@ type Listener interface {
 
 // Config has the dependencies and the settings of a Service.
 type Config struct {
-	Self     *state.Identity
-	Report   *telemetry.Reporter
-	Registry *peers.Registry
-	Peers    *peers.Table
-	API      *peerapi.API
-	Listener Listener
-	Lifetime time.Duration   // of the certificates that this gateway signs; zero means ca.CertificateLifetime
-	Stopped  <-chan struct{} // closed when the mesh has ended
+	Self        *state.Identity
+	Report      *telemetry.Reporter
+	Registry    Registry
+	Revocations Revocations
+	Signers     Signers
+	Peers       *peers.Table
+	API         *peerapi.API
+	Listener    Listener
+	Lifetime    time.Duration   // of the certificates that this gateway signs; zero means ca.CertificateLifetime
+	Stopped     <-chan struct{} // closed when the mesh has ended
 
 	SeedNames []string // the "host:port" names that new tickets list as seeds
 }
@@ -53,14 +55,16 @@ type Config struct {
 // It runs on every gateway. Run, RunRenewal, RunRecovery and Upkeep do the background work, and the Handle methods
 // answer the requests of peers. It is safe for concurrent use.
 type Service struct {
-	self     *state.Identity
-	report   *telemetry.Reporter
-	registry *peers.Registry
-	peers    *peers.Table
-	api      *peerapi.API
-	listener Listener
-	lifetime time.Duration
-	stopped  <-chan struct{}
+	self        *state.Identity
+	report      *telemetry.Reporter
+	registry    Registry
+	revocations Revocations
+	signers     Signers
+	peers       *peers.Table
+	api         *peerapi.API
+	listener    Listener
+	lifetime    time.Duration
+	stopped     <-chan struct{}
 
 	seedNames []string
 
@@ -104,6 +108,8 @@ func Open(cfg Config) (*Service, error) {
 		self:         cfg.Self,
 		report:       cfg.Report,
 		registry:     cfg.Registry,
+		revocations:  cfg.Revocations,
+		signers:      cfg.Signers,
 		peers:        cfg.Peers,
 		api:          cfg.API,
 		listener:     cfg.Listener,
@@ -133,13 +139,15 @@ func Open(cfg Config) (*Service, error) {
 
 func (s *Service) issuerConfig() ca.Config {
 	return ca.Config{
-		Store:    s.self.Store,
-		Root:     s.self.Root,
-		Registry: s.registry,
-		Listener: s,
-		Lifetime: s.lifetime,
-		Now:      s.self.Now,
-		Previous: s.issuer.Load(),
+		Store:       s.self.Store,
+		Root:        s.self.Root,
+		Registry:    s.registry,
+		Revocations: s.revocations,
+		Signers:     s.signers,
+		Listener:    s,
+		Lifetime:    s.lifetime,
+		Now:         s.self.Now,
+		Previous:    s.issuer.Load(),
 	}
 }
 

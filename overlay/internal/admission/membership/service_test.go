@@ -54,7 +54,7 @@ func (g *gateway) handle(ctx context.Context, from trust.GatewayID, req peerapi.
 // revoke gives the gateway the root CA's revocation of a certificate.
 func (g *gateway) revoke(t *testing.T, c *trust.Certificate) {
 	raw := statetest.Must(trust.Revocation{Kind: trust.RevokeSerial, Target: c.Serial[:], KeepUntil: c.NotAfter.Add(trust.Tolerance), Number: 1}.Sign(g.self.Mesh, g.local.CA.Authority))
-	if err := g.registry.MergeRevocations([][]byte{raw}); err != nil {
+	if err := g.revocations.Merge([][]byte{raw}); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -71,6 +71,7 @@ func newPair(t *testing.T) (issuer, member *gateway) {
 		g := &gateway{local: l}
 		g.Service = statetest.Must(Open(Config{
 			Self: l.Self, Report: l.Report, Registry: l.Registry, Peers: l.Table, API: network.Add(t.Context(), l.Self, l.Report, g.handle), Listener: g,
+			Revocations: l.Revocations, Signers: l.Signers,
 		}))
 		statetest.Must(l.Registry.PutOwn(keys.Record()))
 		return g
@@ -200,7 +201,7 @@ func TestOnlyIssuersGetTheLedgerOrAppoint(t *testing.T) {
 
 func TestRepeatedAppointmentSucceeds(t *testing.T) {
 	issuer, _ := newPair(t)
-	statetest.Must(issuer.registry.PutOwn(issuer.local.Gateway.Record(func(r *record.Record) {
+	statetest.Must(issuer.local.Registry.PutOwn(issuer.local.Gateway.Record(func(r *record.Record) {
 		r.IssuerProof = ed25519.Sign(issuer.local.CA.Issuing, trust.IssuerProof(issuer.self.Mesh, r.Chain.Certificate.Identity))
 	})))
 	req := peerapi.Request{Op: peerapi.OpAppoint, Object: issuer.Issuer().Delegation().Raw()}
@@ -218,7 +219,7 @@ func TestRevokeFreesTheSiteButNotTheIssuer(t *testing.T) {
 	if _, err := issuer.NewTicket(request); err == nil {
 		t.Error("made a ticket for the prefix of a member")
 	}
-	if r, err := issuer.Revoke(i, "two"); err != nil || len(r.Members) != 1 || !issuer.registry.Revoked(member.self.Chain()) {
+	if r, err := issuer.Revoke(i, "two"); err != nil || len(r.Members) != 1 || !issuer.revocations.Revoked(member.self.Chain()) {
 		t.Fatalf("Revoke: %+v, %v", r, err)
 	}
 	if _, err := issuer.NewTicket(request); err != nil {
@@ -230,7 +231,7 @@ func TestLeaveIsEnforcedAfterTheResponse(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		issuer, member := newPair(t)
 		issuer.local.Calls.Take()
-		if err := member.Leave(t.Context()); err != nil || !member.registry.Revoked(member.self.Chain()) {
+		if err := member.Leave(t.Context()); err != nil || !member.revocations.Revoked(member.self.Chain()) {
 			t.Fatalf("not revoked: %v", err)
 		}
 		issuer.local.Calls.Want(t, "response")
@@ -253,7 +254,7 @@ func TestRotateStoresNewKeysAndEndsTheRun(t *testing.T) {
 			t.Errorf("run ends with %v, want %v", err, ErrRotated)
 		}
 		next := statetest.Must(state.Load(member.self.Store, time.Now))
-		if r := statetest.Must(issuer.registry.Verify(member.NextRecord())); next.ID == member.self.ID || r.ID != next.ID {
+		if r := statetest.Must(issuer.local.Registry.Verify(member.NextRecord())); next.ID == member.self.ID || r.ID != next.ID {
 			t.Errorf("IDs: was %v, stored %v, in the next record %v", member.self.ID, next.ID, r.ID)
 		}
 	})
@@ -275,7 +276,7 @@ func TestRecoverNeedsTheSecretAndTheReviewedPlan(t *testing.T) {
 		req.Plan = plan
 		statetest.Must(issuer.Recover(t.Context(), req))
 		issuer.local.Restart()
-		if epoch := issuer.local.Self.Chain().Delegation.Epoch; epoch != 1 || !issuer.local.Registry.Revoked(member.self.Chain()) {
+		if epoch := issuer.local.Self.Chain().Delegation.Epoch; epoch != 1 || !issuer.local.Revocations.Revoked(member.self.Chain()) {
 			t.Errorf("after a restart: certificate of epoch %d, want 1 and gw-two revoked", epoch)
 		}
 	})

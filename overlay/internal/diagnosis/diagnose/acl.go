@@ -10,7 +10,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/host/fw"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
-	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/policydb"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/reconcile"
 )
 
@@ -75,7 +75,7 @@ func (t *tracer) howToAllow(v peerapi.Verdict) string {
 		return "grant that network to " + v.Gateway
 	case v.Rule == reconcile.RuleExitAddress: // the destination is the public address of the exit
 		return fmt.Sprintf("add %q to the ACL of %s; a DNAT rule for the port must also match packets from the mesh", allow, v.Organisation)
-	case v.Rule == peers.PolicyPending: // a gateway denies everything until its ACL has arrived
+	case v.Rule == policydb.Pending: // a gateway denies everything until its ACL has arrived
 		return "wait for the policy, or run meshd policy set on an issuer of " + v.Organisation
 	case policy.IsLocal(v.Rule): // the rule is in the configuration of that gateway, not in the organisation's ACL
 		return fmt.Sprintf("put %q before that rule in the meshd.yaml of %s", allow, v.Gateway)

@@ -36,7 +36,6 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/path"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
-	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/reconcile"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
@@ -87,7 +86,7 @@ type Device interface {
 type Config struct {
 	Self       *state.Identity
 	Report     *telemetry.Reporter
-	Registry   *peers.Registry
+	Registry   Registry
 	API        *peerapi.API
 	Prober     Prober
 	Reconciler Reconciler

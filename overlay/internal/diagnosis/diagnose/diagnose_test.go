@@ -84,7 +84,10 @@ func newMesh(t *testing.T) []*gateway {
 		api := network.Add(t.Context(), l.Self, l.Report, g.handle)
 		g.service = New(Config{
 			Self: l.Self, Report: l.Report, Registry: l.Registry, API: api, Prober: g, Reconciler: g, Host: g, Site: g, Device: g, Network: g,
-			ACL:   acl.New(acl.Config{Self: l.Self, Report: l.Report, Registry: l.Registry, API: api, Reconciler: g, Host: enforcing{}}),
+			ACL: acl.New(acl.Config{
+				Self: l.Self, Report: l.Report, Registry: l.Registry, API: api, Reconciler: g, Host: enforcing{},
+				Revocations: l.Revocations, Signers: l.Signers, Policies: l.Policies,
+			}),
 			Clock: func() time.Time { return time.Now().Add(g.skew) }, Started: time.Now().Add(-time.Hour), Interface: "pm0", MTU: 1420, Probe: g.probe,
 			Excluded: func() bool { return g.excluded },
 		})
@@ -144,7 +147,7 @@ func (g *gateway) Owner(a netip.Addr) (trust.GatewayID, bool) {
 func (*gateway) ForwardsPort(policy.Flow) (bool, error) { return false, nil }
 
 func (g *gateway) Filter(rules []policy.Rule, senders []policy.Member) policy.Filter {
-	return policy.At(g.Registry.PolicyMember(g.Site().Self), rules, senders)
+	return policy.At(g.Policies.PolicyMember(g.Site().Self), rules, senders)
 }
 
 func (*gateway) ActiveExitNode() string { return "" }
@@ -267,7 +270,7 @@ func (g *gateway) RoutedToStandby() []netip.Prefix { return g.toStandby }
 func (g *gateway) setPolicy(t *testing.T, text string) {
 	t.Helper()
 	signed := trust.Policy{Delegation: g.CA.Delegation, Time: time.Now(), By: "gw1", Text: text}
-	if err := g.Registry.OfferPolicy(statetest.Must(signed.Sign(g.Self.Mesh, g.CA.Issuing))); err != nil {
+	if err := g.Policies.Offer(statetest.Must(signed.Sign(g.Self.Mesh, g.CA.Issuing))); err != nil {
 		t.Fatal(err)
 	}
 }

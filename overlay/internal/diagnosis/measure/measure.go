@@ -49,7 +49,7 @@ type ACL interface {
 type Config struct {
 	Self       *state.Identity
 	Report     *telemetry.Reporter
-	Registry   *peers.Registry
+	Registry   peers.Reader
 	Peers      *peers.Table
 	Port       Port
 	Prober     Prober

@@ -76,7 +76,10 @@ func newService(t *testing.T, echo func(context.Context, netip.Addr) (time.Durat
 	})
 	s = New(Config{
 		Self: l.Self, Report: l.Report, Registry: l.Registry, Peers: l.Table, Port: u, Prober: u, API: api, MTU: 1420, Echo: echo, ACL: denying{},
-		Reconciler: reconcile.New(reconcile.Config{}), WANEmu: wanemu.New(wanemu.Config{Self: l.Self, Report: l.Report, Registry: l.Registry}),
+		Reconciler: reconcile.New(reconcile.Config{}), WANEmu: wanemu.New(wanemu.Config{
+			Self: l.Self, Report: l.Report, Registry: l.Registry,
+			Revocations: l.Revocations,
+		}),
 	})
 	go func() { // ends with the test
 		for {

@@ -54,7 +54,7 @@ type Config struct {
 	Self     trust.GatewayID
 	Report   *telemetry.Reporter
 	Activity *loop.Activity
-	Registry *peers.Registry
+	Registry peers.Reader
 	Peers    *peers.Table
 	API      *peerapi.API
 	Changed  func() // called when the result of HasWarnings has changed

@@ -26,6 +26,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/wgdev"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/engine"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/path"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
@@ -42,15 +43,16 @@ const OuterHeaders = 20 + 8
 
 // Config has the dependencies of a Service.
 type Config struct {
-	Self       *state.Identity
-	Report     *telemetry.Reporter
-	Registry   *peers.Registry
-	Port       Port
-	Device     wgdev.Device
-	API        *peerapi.API
-	Reconciler *reconcile.Reconciler
-	Allow      []string // the organisations that may impair this gateway; see overlay.Config.ImpairAllow
-	Virtual    bool     // the underlay is simulated in this process
+	Self        *state.Identity
+	Report      *telemetry.Reporter
+	Registry    peers.Reader
+	Revocations record.Revocations
+	Port        Port
+	Device      wgdev.Device
+	API         *peerapi.API
+	Reconciler  *reconcile.Reconciler
+	Allow       []string // the organisations that may impair this gateway; see overlay.Config.ImpairAllow
+	Virtual     bool     // the underlay is simulated in this process
 }
 
 // Port is the part of link.Port that diverts probes and gossip to the shaper. Hold(nil) ends the diversion.
@@ -130,7 +132,7 @@ func (s *Service) allowsLocked(by requester) bool {
 		return true
 	}
 	allowed := slices.Contains(s.allow, Everywhere) || slices.Contains(s.allow, by.organisation)
-	return allowed && !s.cfg.Registry.Revoked(by.chain)
+	return allowed && !s.cfg.Revocations.Revoked(by.chain)
 }
 
 // HandleImpair answers peerapi.OpImpair. It makes all changes of a request or none. Any peer may list impairments.

@@ -41,7 +41,10 @@ func newMesh(t *testing.T) (beds []*Service, requests *peerstest.Calls) {
 			}
 			return beds[i].HandleImpair(ctx, from, req, resp)
 		})
-		beds = append(beds, New(Config{Self: l.Self, Report: l.Report, Registry: l.Registry, API: api, Virtual: true}))
+		beds = append(beds, New(Config{
+			Self: l.Self, Report: l.Report, Registry: l.Registry, API: api, Virtual: true,
+			Revocations: l.Revocations,
+		}))
 	}
 	return beds, requests
 }

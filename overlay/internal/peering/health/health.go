@@ -40,9 +40,10 @@ const allowLargeDatagrams = "let the modems and firewalls between the sites pass
 
 // Config has the dependencies of a Monitor.
 type Config struct {
-	Report   *telemetry.Reporter
-	Registry *peers.Registry
-	Device   interface {
+	Report      *telemetry.Reporter
+	Registry    peers.Reader
+	Revocations Revocations
+	Device      interface {
 		Stats() map[trust.ExchangeKey]wgdev.PeerStats
 	} // wgdev.Device
 	Prober interface {
@@ -126,7 +127,7 @@ func (m *Monitor) updateWarnings(id trust.GatewayID, p path.Path) {
 		duplicate = fmt.Sprintf("duplicate identity: two machines answer with the keys of gateway %s, so packets to it are lost; stop the copy", m.cfg.Registry.NameOf(id))
 	case p.SeesDuplicate:
 		duplicate = fmt.Sprintf("duplicate identity: gateway %s gets answers from two machines with the keys of this gateway; stop the copy", m.cfg.Registry.NameOf(id))
-	case m.cfg.Registry.AwaitsRevocations(): // this gateway opens no tunnel, and has a warning of its own for that
+	case m.cfg.Revocations.Lost(): // this gateway opens no tunnel, and has a warning of its own for that
 	case p.BlackHole && p.Defect == path.Blocked:
 		text = fmt.Sprintf("large datagrams to gateway %s are dropped, so TCP carries no data, and no other path works; "+
 			"fix: "+allowLargeDatagrams, m.cfg.Registry.NameOf(id))

@@ -107,7 +107,7 @@ func (s *Service) checkLeaf() {
 
 // runHome keeps this leaf attached to one gateway after another, until ctx ends or the leaf is revoked.
 func (s *Service) runHome(ctx context.Context) {
-	for ctx.Err() == nil && !s.cfg.Registry.Revoked(s.cfg.Self.Chain()) {
+	for ctx.Err() == nil && !s.cfg.Revocations.Revoked(s.cfg.Self.Chain()) {
 		attachment, detach := context.WithCancel(ctx)
 		if r := s.claim(detach); r == nil {
 			loop.Sleep(ctx, loop.Coarse(time.Second))

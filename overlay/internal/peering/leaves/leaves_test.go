@@ -55,9 +55,13 @@ func newMember(t *testing.T, role func(*trust.Certificate)) *member {
 	ca := statetest.NewCA()
 	l := peerstest.Open(ca, certify(ca, "self", role))
 	m := &member{Local: l, own: statetest.Must(l.Registry.PutOwn(l.Gateway.Record())), network: peerapitest.Network{}}
-	replication := replicate.Config{Self: l.Self, Report: l.Report, Registry: l.Registry, Peers: l.Table}
+	replication := replicate.Config{
+		Self: l.Self, Report: l.Report, Registry: l.Registry, Peers: l.Table,
+		Revocations: l.Revocations, Signers: l.Signers,
+	}
 	m.Service = New(Config{
 		Self: l.Self, Report: l.Report, Registry: l.Registry, Peers: l.Table, Prober: m, Publisher: m, Listener: m, API: m.network.Add(t.Context(), l.Self, l.Report, nil),
+		Revocations: l.Revocations,
 		AntiEntropy: replicate.NewAntiEntropy(replication), Directory: replicate.NewDirectoryAntiEntropy(replication),
 	})
 	m.lastConfirmed = time.Now()
@@ -72,7 +76,7 @@ func (m *member) know(name string, role func(*trust.Certificate), changes ...fun
 }
 
 func (m *member) revoke(g *statetest.Gateway) {
-	statetest.Must(g, m.Registry.MergeRevocations([][]byte{m.CA.Revoke(g, time.Now().Add(time.Hour))}))
+	statetest.Must(g, m.Revocations.Merge([][]byte{m.CA.Revoke(g, time.Now().Add(time.Hour))}))
 }
 
 func (m *member) has(g *statetest.Gateway) bool { return m.update(g.ID, func(*session, time.Time) {}) }

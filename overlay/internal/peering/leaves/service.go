@@ -68,7 +68,8 @@ type Listener interface {
 type Config struct {
 	Self        *state.Identity
 	Report      *telemetry.Reporter
-	Registry    *peers.Registry
+	Registry    Registry
+	Revocations record.Revocations
 	Peers       *peers.Table
 	Prober      Prober
 	API         *peerapi.API

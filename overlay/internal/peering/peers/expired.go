@@ -38,7 +38,7 @@ func (g *Registry) updateExpired(more []*record.Record) []*record.Record {
 	now := g.self.Now()
 	// A revoked member does not hold its name, unless that member is this gateway.
 	for _, r := range g.book.All() {
-		taken[nameOf(r)] = r.ID == g.self.ID || !g.Revoked(r.Chain)
+		taken[nameOf(r)] = r.ID == g.self.ID || !g.revocations.Revoked(r.Chain)
 	}
 	all := slices.Concat(g.expired, more)
 	// The latest expiry comes first, so that the latest record of a name wins, and the oldest records exceed MaxExpired.
@@ -50,7 +50,7 @@ func (g *Registry) updateExpired(more []*record.Record) []*record.Record {
 		c := r.Chain.Certificate
 		graceOver := !now.Before(c.NotAfter.Add(state.RenewalGrace))
 		switch {
-		case taken[nameOf(r)] || r.Left || c.Ephemeral || g.Revoked(r.Chain) || graceOver: // The record is dropped.
+		case taken[nameOf(r)] || r.Left || c.Ephemeral || g.revocations.Revoked(r.Chain) || graceOver: // The record is dropped.
 		case len(g.expired) == MaxExpired:
 			g.report.Count("record.expired-evicted")
 			g.report.Log.Warn("too many expired members, so a recovery would not keep the oldest", "peer", c.Gateway, "site", c.Site)
@@ -95,15 +95,10 @@ func (g *Registry) loadExpired() error {
 		return nil
 	}
 	g.expiredWhileOff = true
-	// The revocation of a record may have expired with the record while this gateway was off, and g.revocations then lacks
-	// that revocation. The file is therefore read again, with the zero time, at which no revocation has expired.
-	raws, err := state.LoadList(g.self.Store, state.FileRevocations)
-	if g.AwaitsRevocations() { // The revocations are lost, and no peer has the expired ones, so any record may be revoked.
+	// The revocation of a record may have expired with the record while this gateway was off, so the file is read again.
+	revocations, err := g.revocations.ReadStored()
+	if g.revocations.Lost() { // No peer has the expired revocations, so any record may be revoked.
 		expired = nil
-	}
-	revocations := trust.NewRevocations(g.self.Root)
-	for _, raw := range raws {
-		_, _ = revocations.Add(raw, time.Time{}) // loadRevocations has verified the entries.
 	}
 	g.updateExpired(slices.DeleteFunc(expired, func(r *record.Record) bool { return revocations.Revoked(r.Chain) }))
 	return g.self.Tolerate(state.FileRevocations, err)

@@ -141,7 +141,7 @@ func appendMembers(out []Member, members map[memberName]*Member) []Member {
 // remember updates the history from the record of another gateway. If audit is set, remember writes each new
 // organisation, issuer, prefix and domain to the audit log.
 func (g *Registry) remember(r *record.Record, audit bool) {
-	if r.Left || g.Revoked(r.Chain) {
+	if r.Left || g.revocations.Revoked(r.Chain) {
 		g.rememberDeparted(r)
 		return
 	}
@@ -178,7 +178,7 @@ func (g *Registry) remember(r *record.Record, audit bool) {
 // not count, because that key may be stolen.
 func (g *Registry) rememberDeparted(r *record.Record) {
 	d := r.Chain.Delegation
-	if g.KeyRevoked(d) || d.Epoch != g.self.Root.Epoch() {
+	if g.revocations.KeyRevoked(d) || d.Epoch != g.self.Root.Epoch() {
 		return
 	}
 	m := memberOf(r, g.self.Now())

@@ -9,7 +9,6 @@ import (
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
-	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers/peerstest"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state/statetest"
 )
@@ -69,7 +68,7 @@ func TestLaterGatewayLearnsThePrefixesOfFormerMembers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := peerstest.New()
 		revoked := l.CA.Gateway("gw-two", "two", "10.7.0.0/24")
-		expect(t, "the revocation", l.Registry.MergeRevocations([][]byte{l.CA.Revoke(revoked, time.Now().AddDate(0, 1, 5))}), nil)
+		statetest.Must(0, l.Revocations.Merge([][]byte{l.CA.Revoke(revoked, time.Now().AddDate(0, 1, 5))}))
 		l.Add(revoked.Record())
 		l.Add(l.CA.Gateway("gw-three", "three", "10.8.0.0/24").Record(func(r *record.Record) {
 			r.Left = true
@@ -94,35 +93,11 @@ func TestLaterGatewayLearnsTheAddressesOfFormerEphemeralMembers(t *testing.T) {
 	for _, n := range []string{"1", "2"} {
 		job := l.CA.Gateway("ci-"+n, "ci", "10.9.0."+n+"/32")
 		job.Renew(func(c *trust.Certificate) { c.Ephemeral, c.Address = true, c.Grants[0].Prefix })
-		expect(t, "the revocation", l.Registry.MergeRevocations([][]byte{l.CA.Revoke(job, time.Now().AddDate(0, 1, 5))}), nil)
+		statetest.Must(0, l.Revocations.Merge([][]byte{l.CA.Revoke(job, time.Now().AddDate(0, 1, 5))}))
 		l.Add(job.Record())
 	}
 	if history := l.Registry.History(); len(history) != 1 || len(history[0].Prefixes) != 2 {
 		t.Errorf("the history is %+v, want one entry with both addresses", history)
-	}
-}
-
-func TestRevokedOrReplacedKeyAddsNoFormerMember(t *testing.T) {
-	for name, withdraw := range map[string]func(*peerstest.Local, *statetest.Gateway){
-		"issuing key": func(l *peerstest.Local, _ *statetest.Gateway) {
-			stolen := currentIssuer(l.CA)
-			other := newIssuer(l.CA)
-			both := listOf(stolen, other)
-			expect(t, "the first version", l.Registry.OfferSigners(stolen.signs(both)), nil)
-			expect(t, "the revocation", l.Registry.OfferSigners(other.signs(without(both, stolen))), nil)
-		},
-		"root CA key": func(l *peerstest.Local, g *statetest.Gateway) {
-			expect(t, "the rotation", l.Registry.MergeRevocations([][]byte{l.CA.Rotate(), l.CA.Revoke(g, time.Now().AddDate(0, 1, 5))}), nil)
-		},
-	} {
-		l := peerstest.New()
-		forged := l.CA.Gateway("gw-two", "two", "10.7.0.0/24")
-		raw := forged.Record()
-		withdraw(l, forged)
-		l.Add(raw)
-		if history := l.Registry.History(); len(history) != 0 {
-			t.Errorf("%s: the history is %+v", name, history)
-		}
 	}
 }
 
@@ -145,39 +120,6 @@ func TestDamagedHistoryIsAWarning(t *testing.T) {
 		if l.Restart(); len(l.Report.Warnings()) != warnings || len(l.Registry.History()) != 0 {
 			t.Errorf("%s: warnings %q, history %+v", text, l.Report.Warnings(), l.Registry.History())
 		}
-	}
-}
-
-func TestEarlierRecordCountsOnlyIfItIsOursAndNotFromTheFuture(t *testing.T) {
-	l := peerstest.New()
-	with := func(at time.Time) func(*record.Record) {
-		signed := statetest.Must(trust.Policy{Delegation: l.CA.Delegation, Time: at, By: "gw-one"}.Sign(l.Self.Mesh, l.CA.Issuing))
-		return func(r *record.Record) { r.Policy = statetest.Must(l.Self.Root.VerifyPolicy(signed)).Stamp }
-	}
-	past, other := with(time.Now().Add(-time.Hour)), l.CA.Gateway("gw-two", "two")
-	forged := l.Gateway.Record(past)
-	forged[len(forged)-1]++
-	for name, raw := range map[string][]byte{"empty": nil, "forged": forged, "of a peer": other.Record(past)} {
-		if err := l.Registry.OfferEarlierRecord(raw); err == nil || l.Registry.PolicyMissing() != nil {
-			t.Errorf("%s: %v, %v", name, err, l.Registry.PolicyMissing())
-		}
-	}
-	if err := l.Registry.OfferEarlierRecord(l.Gateway.Record(with(time.Now().Add(time.Hour)))); err != nil || l.Registry.PolicyMissing() != nil {
-		t.Errorf("from the future: %v, %v", err, l.Registry.PolicyMissing())
-	}
-	if err := l.Registry.OfferEarlierRecord(l.Gateway.Record(past)); err != nil || l.Registry.PolicyMissing() == nil {
-		t.Errorf("ours: %v, and the policy is not missing", err)
-	}
-	if inbound, outbound := pendingDenials(l); !inbound || !outbound { // the lost ACL may have outbound rules
-		t.Errorf("after a restore: denies inbound connections: %v, outbound connections: %v", inbound, outbound)
-	}
-	l.Add(other.Record(past))
-	l.Add(other.Record())
-	if got := peers.Names(l.Registry.RolledBack()); len(got) != 1 {
-		t.Errorf("rolled back: %v", got)
-	}
-	if l.Add(other.Record(past)); len(l.Registry.RolledBack()) != 0 {
-		t.Error("a gateway that has fetched its ACL again counts as rolled back")
 	}
 }
 

@@ -43,7 +43,8 @@ func (g *Registry) OnDemand(id trust.GatewayID) bool {
 // That is the order of Rendezvous, except that Intermittent gateways, such as laptops and programs, come last.
 func (g *Registry) HomesFor(leaf trust.Chain) []*record.Record {
 	all := g.book.Find(func(r *record.Record) bool { return r.Serves() && r.Chain.Delegation.SameOrganisation(leaf.Delegation) })
-	all = Rendezvous(slices.DeleteFunc(all, func(r *record.Record) bool { return g.Revoked(r.Chain) }), leaf.Certificate.Identity[:])
+	all = slices.DeleteFunc(all, func(r *record.Record) bool { return g.revocations.Revoked(r.Chain) })
+	all = Rendezvous(all, leaf.Certificate.Identity[:])
 	intermittent := slices.DeleteFunc(slices.Clone(all), func(r *record.Record) bool { return !g.Intermittent(r) })
 	return append(slices.DeleteFunc(all, g.Intermittent), intermittent...)
 }

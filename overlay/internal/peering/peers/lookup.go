@@ -14,6 +14,19 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 )
 
+// Reader is the part of a Registry that most components need. It changes nothing.
+type Reader interface {
+	Get(trust.GatewayID) (*record.Record, bool)
+	All() []*record.Record
+	Find(match func(*record.Record) bool) []*record.Record
+	Members() []*record.Record
+	IsMember(*record.Record) bool
+	NameOf(trust.GatewayID) string
+	OrganisationOf(*record.Record) string
+	SameOrganisation(*record.Record) bool
+	Scale(time.Duration) time.Duration
+}
+
 // Get returns the current record of a gateway, even if it has left or was revoked.
 func (g *Registry) Get(id trust.GatewayID) (*record.Record, bool) { return g.book.Get(id) }
 
@@ -74,12 +87,12 @@ func (g *Registry) Scale(d time.Duration) time.Duration { return loop.Scale(d, g
 
 // IsMember reports whether a record is valid now, is not revoked, and does not say that its gateway has left.
 func (g *Registry) IsMember(r *record.Record) bool {
-	return !r.Left && r.ValidAt(g.self.Now()) && !g.Revoked(r.Chain)
+	return !r.Left && r.ValidAt(g.self.Now()) && !g.revocations.Revoked(r.Chain)
 }
 
 // Members returns the records of the gateways that have not left and are not revoked, sorted by ByName.
 func (g *Registry) Members() []*record.Record {
-	records := slices.DeleteFunc(g.book.All(), func(r *record.Record) bool { return r.Left || g.Revoked(r.Chain) })
+	records := slices.DeleteFunc(g.book.All(), func(r *record.Record) bool { return r.Left || g.revocations.Revoked(r.Chain) })
 	slices.SortFunc(records, ByName)
 	return records
 }
@@ -154,7 +167,7 @@ func (g *Registry) OverlayAddr(id trust.GatewayID) (netip.Addr, bool) {
 		return g.self.Overlay, true
 	}
 	r, ok := g.book.Get(id)
-	if !ok || r.Left || g.Revoked(r.Chain) {
+	if !ok || r.Left || g.revocations.Revoked(r.Chain) {
 		return netip.Addr{}, false
 	}
 	return r.Overlay, true
@@ -174,7 +187,8 @@ func (g *Registry) SameOrganisation(r *record.Record) bool {
 // IsIssuer reports whether a gateway is a current issuer of any organisation: its delegation is of the current epoch, and
 // neither its certificate nor its issuing key is revoked.
 func (g *Registry) IsIssuer(r *record.Record) bool {
-	return r.Issues && r.Chain.Delegation.Epoch == g.self.Root.Epoch() && !g.Revoked(r.Chain) && !g.KeyRevoked(r.Chain.Delegation)
+	d := r.Chain.Delegation
+	return r.Issues && d.Epoch == g.self.Root.Epoch() && !g.revocations.Revoked(r.Chain) && !g.revocations.KeyRevoked(d)
 }
 
 // IsOwnIssuer reports whether a gateway can renew this gateway's certificate.

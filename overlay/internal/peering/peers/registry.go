@@ -1,17 +1,7 @@
-// Package peers holds what this gateway knows about the other members. Registry has the verified records, revocations
-// and ACL. Table has the state of each peer in this run: whether the peer answers probes, on which path, with which key.
-//
-// # Terms
-//
-//	book              a record.Book, which keeps the newest valid record of each member
-//	stamp             the epoch, time and hash of an ACL, which identify and order its versions
-//	pins              the further limits that the configuration of a gateway puts on the signers (pins.go)
-//	peer keys         the revocations and readmissions of the keys of a gateway's attached peers
-//
-// # Stored state
-//
-// Most damaged files do not stop the gateway: state.Identity.Tolerate notes the damage, and loading goes on without the
-// file. If peers can supply the content again, Identity.Awaits is true for the file until Identity.Restored is called.
+// Package peers holds what this gateway knows about the other members. Registry has their verified records. Table has the
+// state of each peer in this run: whether the peer answers probes, on which path, with which key.
+// Package meshdb joins a Registry to the revocations and the ACL, and has the lock order.
+// A book is a record.Book, which keeps the newest valid record of each member.
 package peers
 
 import (
@@ -44,7 +34,7 @@ const (
 	FromRateLimit    Source = "rate limit" // the record came too soon after the previous record, and had to wait
 )
 
-// RegistryListener receives the changes of a Registry, which holds no lock during a call. overlay/core/wiring.go implements it.
+// RegistryListener receives the changes of a Registry, which holds no lock during a call.
 type RegistryListener interface {
 	// RecordAccepted reports the new current record of another gateway.
 	RecordAccepted(*record.Record, Source)
@@ -52,33 +42,51 @@ type RegistryListener interface {
 	LeafAccepted(*record.Record)
 	// OwnRecordSeen reports a valid record of this gateway that is newer than any that this run signed.
 	OwnRecordSeen(*record.Record)
+	// EarlierRecordSeen reports a valid record of this gateway that a peer has returned; see OfferEarlierRecord.
+	EarlierRecordSeen(*record.Record)
 	// GatewayRemoved reports a gateway whose certificate was revoked or has expired.
 	GatewayRemoved(trust.GatewayID)
-	// RevocationsAdded reports new revocations and CA epochs, after GatewayRemoved for the gateways that they affect.
-	RevocationsAdded([][]byte)
-	// SignersChanged reports a new version of a signer list, after GatewayRemoved for the gateways that it revokes.
-	SignersChanged()
+}
+
+// Revocations is the part of trustdb.Revocations that a Registry needs.
+type Revocations interface {
+	record.Revocations
+	KeyRevoked(*trust.Delegation) bool
+	Lost() bool
+	ReadStored() (record.Revocations, error)
+	ResendArchived(*record.Record)
+	Expire(now time.Time)
+	Flush() error
+}
+
+// Pins is the part of trustdb.Pins that follows the keys of issuers through their records.
+type Pins interface{ Follow(*record.Record) }
+
+// RegistryConfig has the dependencies of a Registry.
+type RegistryConfig struct {
+	Self        *state.Identity
+	Report      *telemetry.Reporter
+	Revocations Revocations
+	Pins        Pins
+	Listener    RegistryListener
+	Memo        *record.Memo // nil outside simulations
 }
 
 // Registry holds the newest record of every gateway, this one included. It verifies everything that it is offered,
 // whatever the source. Safe for concurrent use.
 type Registry struct {
-	self     *state.Identity
-	report   *telemetry.Reporter
-	listener RegistryListener
+	self        *state.Identity
+	report      *telemetry.Reporter
+	revocations Revocations
+	pins        Pins
+	listener    RegistryListener
 
 	book            *record.Book                // the records of gateways, and of the leaves that have a session here
 	directory       *record.Book                // the records of leaves; see leaves.go
-	revocations     *trust.Revocations          // the revocations that are replicated
-	archive         *trust.Revocations          // revocations in force that are not replicated; see state.FileExpiredRevocations
 	stored          [][]byte                    // the records of the last run, until Restore
 	expiredWhileOff bool                        // see ExpiredWhileOff
 	replaced        atomic.Pointer[replacement] // only the latest, because another replaced gateway introduces itself again
-	policy          policyState
-	pins            pins
-	signerLists     signerLists
 	rollbacks       rollbacks
-	peerKeys        peerKeys
 	history         history
 	deferred        loop.Trigger                                       // fired when the rate limit has deferred a record
 	saved           atomic.Pointer[map[trust.GatewayID]*record.Record] // the records of the last Save
@@ -86,9 +94,6 @@ type Registry struct {
 	expiredMu    sync.Mutex       // guards expired
 	expired      []*record.Record // see Expired
 	expiredSaved atomic.Int64     // the number of expired records in the last Save
-
-	revocationsSaveMu sync.Mutex // guards archiveSaved; keeps an older version of a file from being written last
-	archiveSaved      [32]byte   // the digest of state.FileExpiredRevocations
 }
 
 // replacement describes a gateway that introduced itself after another machine had taken its name.
@@ -98,40 +103,24 @@ type replacement struct {
 }
 
 // OpenRegistry returns a Registry with what the last run stored. The stored records take effect only with Restore.
-// memo is nil outside simulations.
-func OpenRegistry(self *state.Identity, report *telemetry.Reporter, memo *record.Memo, l RegistryListener) (*Registry, error) {
-	g := &Registry{self: self, report: report, listener: l, book: record.NewBook(self.Root, self.ID), revocations: trust.NewRevocations(self.Root)}
+func OpenRegistry(cfg RegistryConfig) (*Registry, error) {
+	self := cfg.Self
+	g := &Registry{self: self, report: cfg.Report, revocations: cfg.Revocations, pins: cfg.Pins, listener: cfg.Listener}
 	g.deferred = loop.NewTrigger()
-	g.book.Share(memo)
-	g.archive = g.revocations.Archive(state.RenewalGrace)
-	g.book.SetRevocations(g)
+	g.book = record.NewBook(self.Root, self.ID)
 	g.directory = record.NewDirectory(self.Root, self.ID)
-	g.directory.Share(memo)
-	g.directory.SetRevocations(g)
+	for _, book := range []*record.Book{g.book, g.directory} {
+		book.Share(cfg.Memo)
+		book.SetRevocations(cfg.Revocations)
+	}
 	g.rollbacks.last = make(map[trust.GatewayID]*record.Record)
 	g.rollbacks.pending = make(map[trust.GatewayID]*record.Record)
 	g.loadHistory()
-	if err := g.loadPins(); err != nil {
-		return nil, err
-	}
-	if err := g.loadRevocations(); err != nil {
-		return nil, err
-	}
-	if err := g.loadSigners(); err != nil {
-		return nil, err
-	}
-	if err := g.loadPolicy(); err != nil {
-		return nil, err
-	}
 	var err error
 	g.stored, err = state.LoadList(self.Store, state.FileRecords)
 	if err := self.Tolerate(state.FileRecords, err); err != nil {
 		return nil, err
 	}
-	if err := g.loadPeerKeys(); err != nil {
-		return nil, err
-	}
-	g.noteDamagedPolicy()
 	return g, g.loadExpired()
 }
 
@@ -144,6 +133,21 @@ func (g *Registry) Restore() {
 		_, _ = g.Offer(raw, FromDisk) // Offer counts an invalid record.
 	}
 	g.stored = nil
+}
+
+// LastOwn returns this gateway's record of the last run. It returns nil without such a record, and after Restore.
+func (g *Registry) LastOwn() *record.Record {
+	for _, raw := range g.stored {
+		r, err := record.Decode(raw)
+		if err != nil || r.Chain.Certificate.Identity != g.self.Certificate().Identity {
+			continue
+		}
+		// The certificate may have expired since the last run, so the record is verified at the start of the validity.
+		if r, err = record.Verify(g.self.Root, raw, r.Chain.Certificate.NotBefore); err == nil {
+			return r
+		}
+	}
+	return nil
 }
 
 // LastPort returns the most frequent port among the endpoints in this gateway's record of the last run. The other ports
@@ -178,7 +182,7 @@ func (g *Registry) Save() error {
 	}
 	g.saved.Store(&saved)
 	g.expiredSaved.Store(int64(len(expired))) // Both fields may be set before the write, because the caller repeats a failed write.
-	return errors.Join(g.FlushRevocations(), state.SaveList(g.self.Store, state.FileRecords, raws), g.saveHistory())
+	return errors.Join(g.revocations.Flush(), state.SaveList(g.self.Store, state.FileRecords, raws), g.saveHistory())
 }
 
 // ChangesMembership reports whether an accepted record must survive a crash, and so needs a Save. That is so if, since
@@ -254,7 +258,7 @@ func (g *Registry) PutOwn(raw []byte) (*record.Record, error) {
 	}
 	r, err := put(raw, g.self.Now())
 	if err == nil {
-		g.followSigner(r)
+		g.pins.Follow(r)
 	}
 	return r, err
 }
@@ -274,8 +278,6 @@ func (g *Registry) handleVerdict(verdict record.Verdict, r *record.Record, err e
 		g.deferred.Fire()
 		g.report.Refuse(r.Chain.Certificate.Gateway, "its records come too fast; the newest waits")
 	case record.OwnAhead: // An earlier run of this gateway signed r, which may show state that this gateway has lost.
-		g.noteOwnPolicy(r)
-		g.MergePeerKeys(r.PeerKeys)
 		g.listener.OwnRecordSeen(r)
 	case record.Refused:
 		g.report.Log.Debug("record refused", "from", string(from), "err", err)
@@ -292,10 +294,19 @@ func (g *Registry) accept(r *record.Record, from Source) {
 	} else if r.ID != g.self.ID {
 		audit := from != FromDisk // A stored record is no news.
 		g.remember(r, audit)
-		g.followSigner(r)
+		g.pins.Follow(r)
 		g.rollbacks.observe(r)
 		g.listener.RecordAccepted(r, from)
-		g.resendArchivedRevocations(r)
+		g.revocations.ResendArchived(r)
+	}
+}
+
+// RemoveRevoked reports the other gateways for whose certificates isRevoked is true to the listener. Their records stay.
+func (g *Registry) RemoveRevoked(isRevoked func(trust.Chain) bool) {
+	for _, r := range g.book.All() {
+		if r.ID != g.self.ID && isRevoked(r.Chain) {
+			g.listener.GatewayRemoved(r.ID)
+		}
 	}
 }
 
@@ -327,7 +338,7 @@ func (g *Registry) Expire() (unsaved bool) {
 	g.revocations.Expire(now)
 	// The remaining gateways are still members, so remember refreshes their entries in the history, without an audit.
 	for _, r := range g.book.All() {
-		g.resendArchivedRevocations(r)
+		g.revocations.ResendArchived(r)
 		if r.ID != g.self.ID {
 			g.remember(r, false)
 		}

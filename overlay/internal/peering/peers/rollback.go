@@ -68,9 +68,7 @@ func (g *Registry) RollbackReported(id trust.GatewayID) {
 	delete(g.rollbacks.pending, id)
 }
 
-// OfferEarlierRecord handles an earlier record of this gateway that a peer returns, and merges the record's peer keys.
-// If the record has a later ACL than the current ACL, PolicyMissing reports that ACL as lost. A stamp in the future is
-// ignored, because a replay of the record could otherwise mark the ACL as lost again after an operator has set a new ACL.
+// OfferEarlierRecord verifies an earlier record of this gateway that a peer returns, and passes it to the listener.
 func (g *Registry) OfferEarlierRecord(raw []byte) error {
 	r, err := record.Decode(raw)
 	if err == nil {
@@ -82,9 +80,7 @@ func (g *Registry) OfferEarlierRecord(raw []byte) error {
 		return err
 	case r.ID != g.self.ID:
 		return errors.New("not a record of this gateway")
-	case !r.Policy.Time().After(g.self.Now()):
-		g.noteOwnPolicy(r)
 	}
-	g.MergePeerKeys(r.PeerKeys)
+	g.listener.EarlierRecordSeen(r)
 	return nil
 }

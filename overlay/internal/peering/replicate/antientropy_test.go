@@ -30,7 +30,10 @@ func newPair() (ca *statetest.CA, a, b *AntiEntropy) {
 }
 
 func newConfig(l *peerstest.Local, streams peerapitest.Pipe) Config {
-	return Config{Self: l.Self, Report: l.Report, Registry: l.Registry, Peers: l.Table, Streams: streams}
+	return Config{
+		Self: l.Self, Report: l.Report, Registry: l.Registry, Peers: l.Table, Streams: streams,
+		Revocations: l.Revocations, Signers: l.Signers,
+	}
 }
 
 func TestExchangeMakesBothSidesEqual(t *testing.T) {
@@ -46,8 +49,8 @@ func TestExchangeMakesBothSidesEqual(t *testing.T) {
 	if err := a.Sync(t.Context(), b.cfg.Self.ID); err != nil {
 		t.Fatal(err)
 	}
-	for name, g := range map[string]*peers.Registry{"initiator": a.cfg.Registry, "responder": b.cfg.Registry} {
-		if got := g.Len(); got != 5 {
+	for name, g := range map[string]Registry{"initiator": a.cfg.Registry, "responder": b.cfg.Registry} {
+		if got := len(g.All()); got != 5 {
 			t.Errorf("the %s has %d records, want 5", name, got)
 		}
 		if r, _ := g.Get(four.ID); r == nil || r.Sequence != four.Sequence {
@@ -131,8 +134,8 @@ func TestRevocationsBeyondOneMessageTakeSeveralExchanges(t *testing.T) {
 			raws = append(raws, statetest.Must(v.Sign(ca.Root.ID(), ca.Issuing)))
 		}
 	}
-	rounds, err := 0, a.cfg.Registry.MergeRevocations(raws)
-	for ; err == nil && rounds < 50 && len(b.cfg.Registry.Revocations()) < 1000; rounds++ {
+	rounds, err := 0, a.cfg.Revocations.Merge(raws)
+	for ; err == nil && rounds < 50 && len(b.cfg.Revocations.All()) < 1000; rounds++ {
 		err = a.Sync(t.Context(), b.cfg.Self.ID)
 	}
 	if err != nil || rounds < 2 || rounds == 50 {
@@ -147,11 +150,11 @@ func TestPeerIsSentOnlyTheBucketsOfRevocationsThatDiffer(t *testing.T) {
 		v := trust.Revocation{Kind: trust.RevokeIdentity, Target: make([]byte, 32), KeepUntil: time.Now().Add(time.Hour), Delegation: ca.Delegation, Number: n + 1}
 		raws = append(raws, statetest.Must(v.Sign(ca.Root.ID(), ca.Issuing)))
 	}
-	statetest.Must(a.cfg.Registry.StoreRevocations(raws[1:]))
-	statetest.Must(b.cfg.Registry.StoreRevocations(raws[:len(raws)-1]))
+	statetest.Must(a.cfg.Revocations.Store(raws[1:]))
+	statetest.Must(b.cfg.Revocations.Store(raws[:len(raws)-1]))
 	var traffic atomic.Int64
 	a.cfg.Streams = peerapitest.Pipe(func(_ trust.GatewayID, c net.Conn) { b.Serve(a.cfg.Self.ID, countingConn{c, &traffic}) })
-	if err := a.Sync(t.Context(), b.cfg.Self.ID); err != nil || a.cfg.Registry.RevocationSummary() != b.cfg.Registry.RevocationSummary() {
+	if err := a.Sync(t.Context(), b.cfg.Self.ID); err != nil || a.cfg.Revocations.Summary() != b.cfg.Revocations.Summary() {
 		t.Errorf("the revocations differ after an exchange: %v", err)
 	}
 	if sent, all := traffic.Load(), len(raws)*len(raws[0]); sent > int64(all/4) {

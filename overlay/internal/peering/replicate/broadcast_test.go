@@ -93,8 +93,8 @@ func TestRecordsAndRevocationsFromGossipReachTheRegistry(t *testing.T) {
 	three := l.CA.Gateway("gw-three", "three")
 	b.Receive(two, three.Record())
 	b.Receive(two, l.CA.Revoke(three, time.Now().AddDate(1, 0, 0)))
-	if _, has := l.Registry.Get(three.ID); !has || !l.Registry.Revoked(three.Chain) {
-		t.Errorf("has the record: %v, revoked: %v", has, l.Registry.Revoked(three.Chain))
+	if _, has := l.Registry.Get(three.ID); !has || !l.Revocations.Revoked(three.Chain) {
+		t.Errorf("has the record: %v, revoked: %v", has, l.Revocations.Revoked(three.Chain))
 	}
 }
 

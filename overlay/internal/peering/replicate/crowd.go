@@ -9,7 +9,7 @@ import (
 
 // Crowd implements gossip.Crowd: it tells gossip how large the mesh is and picks the recipients of broadcasts.
 type Crowd struct {
-	Registry *peers.Registry
+	Registry Registry
 	Peers    *peers.Table
 }
 

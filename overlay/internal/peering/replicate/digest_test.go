@@ -23,7 +23,7 @@ func TestExchangeSendsDifferencesInAMeshOfThreeOrganisations(t *testing.T) {
 		}
 		all = append(all, ca.Gateway(fmt.Sprint("gw-", n), "site"))
 		r := statetest.Must(a.cfg.Registry.Offer(all[n].Record(), peers.FromDisk))
-		if err := b.cfg.Registry.OfferVerified(r, peers.FromDisk); err != nil {
+		if err := b.cfg.Registry.(*peers.Registry).OfferVerified(r, peers.FromDisk); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -48,7 +48,7 @@ var errOrder = errors.New("anti-entropy: message out of order")
 //  3. The initiator sends the wanted records.
 type exchange struct {
 	entropy  *AntiEntropy
-	registry *peers.Registry
+	registry Registry
 	records  recordSet
 	peer     trust.GatewayID
 	conn     net.Conn

@@ -25,14 +25,16 @@ import (
 
 // Config has the dependencies of an AntiEntropy and of a Broadcaster.
 type Config struct {
-	Self     *state.Identity
-	Report   *telemetry.Reporter
-	Activity *loop.Activity
-	Registry *peers.Registry
-	Peers    *peers.Table
-	Prober   Prober
-	Streams  peerapi.Streams // for AntiEntropy
-	Gossip   Gossip          // for Broadcaster
+	Self        *state.Identity
+	Report      *telemetry.Reporter
+	Activity    *loop.Activity
+	Registry    Registry
+	Revocations Revocations
+	Signers     Signers
+	Peers       *peers.Table
+	Prober      Prober
+	Streams     peerapi.Streams // for AntiEntropy
+	Gossip      Gossip          // for Broadcaster
 }
 
 // Prober is the part of path.Prober that this package uses.

@@ -29,7 +29,7 @@ func (e *AntiEntropy) RestoreRevocations(ctx context.Context) bool {
 	registry := e.cfg.Registry
 	confirmed := make(map[trust.GatewayID]bool)
 	pending := func(id trust.GatewayID) bool { return !confirmed[id] && e.alive(id) }
-	for registry.AwaitsRevocations() && loop.Sleep(ctx, restorePause) {
+	for e.cfg.Revocations.Lost() && loop.Sleep(ctx, restorePause) {
 		partners := registry.Draw(restorePartners, pending)
 		for _, r := range registry.Issuers() {
 			partners = append(partners, r.ID)
@@ -40,7 +40,7 @@ func (e *AntiEntropy) RestoreRevocations(ctx context.Context) bool {
 			}
 		}
 		if e.sufficient(confirmed) {
-			registry.RevocationsRestored()
+			e.cfg.Revocations.Restored()
 			return true
 		}
 	}
@@ -53,8 +53,8 @@ func (e *AntiEntropy) RestoreRevocations(ctx context.Context) bool {
 // match the digests in the peer's record too: either all lists, or the list of an organisation that both belong to.
 func (e *AntiEntropy) hasRevocationsOf(ctx context.Context, id trust.GatewayID) bool {
 	registry := e.cfg.Registry
-	before := registry.RevocationSummary()
-	if e.Sync(ctx, id) != nil || registry.RevocationSummary() != before {
+	before := e.cfg.Revocations.Summary()
+	if e.Sync(ctx, id) != nil || e.cfg.Revocations.Summary() != before {
 		return false
 	}
 	r, known := registry.Get(id)
@@ -64,7 +64,7 @@ func (e *AntiEntropy) hasRevocationsOf(ctx context.Context, id trust.GatewayID) 
 	if !e.cfg.Self.Awaits(state.FileSignerLists) {
 		return true
 	}
-	ours := registry.SignerDigests()
+	ours := e.cfg.Signers.Digests()
 	// The own list is enough, because the keys that this gateway has pinned may refuse a version of another
 	// organisation's list that the peer has accepted.
 	sameOwnList := ours != record.SignerDigests{} && registry.SameOrganisation(r) && r.Signers.Own == ours.Own

@@ -41,7 +41,7 @@ const (
 // Config is what New needs.
 type Config struct {
 	Report   *telemetry.Reporter
-	Registry *peers.Registry
+	Registry peers.Reader
 	Prober   *path.Prober
 	Port     *link.Port
 	Egress   *egress.Sender

@@ -45,7 +45,7 @@ type Connections interface {
 type Config struct {
 	Self     *state.Identity
 	Report   *telemetry.Reporter
-	Registry *peers.Registry
+	Registry Registry
 	Peers    *peers.Table
 	Prober   *path.Prober
 	API      *peerapi.API

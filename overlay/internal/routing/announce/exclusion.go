@@ -38,7 +38,7 @@ func (p *Publisher) CheckMembership() {
 			why = "replaced by " + r.ID.Short() + ", another machine with its name"
 		}
 	}
-	if p.cfg.Registry.Revoked(own.Chain) {
+	if p.cfg.Revocations.Revoked(own.Chain) {
 		exclusion = Removed
 		kind = telemetry.Removed
 		why = "removed from the mesh"

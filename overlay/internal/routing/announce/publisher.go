@@ -22,7 +22,6 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
-	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
@@ -46,13 +45,17 @@ type Listener interface {
 
 // Config has the dependencies and settings of a Publisher.
 type Config struct {
-	Self     *state.Identity
-	Report   *telemetry.Reporter
-	Registry *peers.Registry
-	Sequence *state.Sequence
-	Stale    loop.Trigger // wakes Run, as Publisher.Trigger does; it may be fired before New
-	LANs     *router.LANs
-	Host     interface {
+	Self        *state.Identity
+	Report      *telemetry.Reporter
+	Registry    Registry
+	Revocations Revocations
+	Signers     Signers
+	PeerKeys    PeerKeys
+	Policies    Policies
+	Sequence    *state.Sequence
+	Stale       loop.Trigger // wakes Run, as Publisher.Trigger does; it may be fired before New
+	LANs        *router.LANs
+	Host        interface {
 		WithOwnAddresses([]record.Route) []record.Route
 		Unenforced() error
 	} // router.Host
@@ -280,16 +283,16 @@ func (p *Publisher) Draft() record.Record {
 		Software:  p.cfg.Software,
 
 		Capabilities: record.Abilities,
-		Signers:      p.cfg.Registry.SignerDigests(),
+		Signers:      p.cfg.Signers.Digests(),
 	}
 	r.EndpointNames = p.cfg.EndpointNames[:min(len(p.cfg.EndpointNames), record.MaxEndpointNames)]
-	stamp, allowsOutbound := p.cfg.Registry.AdvertisedPolicy()
+	stamp, allowsOutbound := p.cfg.Policies.Advertised()
 	r.Policy = stamp
 	if allowsOutbound {
 		r.Capabilities |= record.AllowsOutbound
 	}
-	r.Capabilities |= p.cfg.Registry.LocalPolicyCapabilities()
-	if !p.cfg.Registry.Enforces(r.Policy) {
+	r.Capabilities |= p.cfg.Policies.LocalCapabilities()
+	if !p.cfg.Policies.Enforces(r.Policy) {
 		r.Capabilities |= record.PolicyNotInForce
 	}
 	if p.cfg.Host.Unenforced() != nil {
@@ -329,7 +332,7 @@ func (p *Publisher) Draft() record.Record {
 		r.Capabilities |= record.Relays
 		r.TLS = p.cfg.Listener.TLSPort()
 	}
-	r.PeerKeys = p.cfg.Registry.PeerKeys()
+	r.PeerKeys = p.cfg.PeerKeys.List()
 	p.draftSite(&r)
 	// A record has only routes within the grant, and no routes at all if this gateway was revoked or replaced.
 	granted := r.Chain.Certificate.Prefixes()

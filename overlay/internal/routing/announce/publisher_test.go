@@ -85,7 +85,7 @@ func TestNextRunContinuesAfterTheLastSequenceNumber(t *testing.T) {
 
 func TestRevokedGatewayWithdrawsItsRoutes(t *testing.T) {
 	p, l := newPublisher(t, nil)
-	statetest.Must(p, l.Registry.MergeRevocations([][]byte{l.CA.Revoke(l.Gateway, time.Now().AddDate(0, 2, 0))}))
+	statetest.Must(p, l.Revocations.Merge([][]byte{l.CA.Revoke(l.Gateway, time.Now().AddDate(0, 2, 0))}))
 	if p.CheckMembership(); !p.Excluded() || len(p.Draft().Routes) != 0 || len(l.Report.Warnings()) != 1 {
 		t.Errorf("excluded %v, routes %v, warnings %q", p.Excluded(), p.Draft().Routes, l.Report.Warnings())
 	}

@@ -50,7 +50,7 @@ func (p *Publisher) EffectiveRoutes() []record.Route {
 	routes := p.Routes()
 	for i, r := range routes {
 		routes[i].Priority = p.cfg.LANs.Priority(r.Prefix, r.Priority)
-		if p.cfg.Registry.AwaitsRevocations() {
+		if p.cfg.Revocations.Lost() {
 			routes[i].Priority = router.LastResort
 		}
 	}

@@ -84,14 +84,15 @@ type Routes interface {
 
 // Config has the dependencies of a Service.
 type Config struct {
-	Self     *state.Identity
-	Report   *telemetry.Reporter
-	Registry *peers.Registry
-	Peers    *peers.Table
-	API      *peerapi.API
-	Routes   Routes
-	Map      netmap.Table
-	Table    Table // nil: the ACL does not use conntrack on this gateway
+	Self        *state.Identity
+	Report      *telemetry.Reporter
+	Registry    Registry
+	Revocations record.Revocations
+	Peers       *peers.Table
+	API         *peerapi.API
+	Routes      Routes
+	Map         netmap.Table
+	Table       Table // nil: the ACL does not use conntrack on this gateway
 }
 
 // Service requests flows from the other gateways of the site, and answers their requests. Safe for concurrent use.
@@ -286,7 +287,7 @@ func (s *Service) syncOnce(ctx context.Context) (often bool, err error) {
 // Either gateway may then be the router of that network.
 func (s *Service) sharesLAN(r *record.Record) bool {
 	self := site.Member{Placement: site.Placement{Site: site.Of(s.cfg.Self.Chain())}, Granted: s.cfg.Self.Granted()}
-	return r.ID != s.cfg.Self.ID && !r.Left && self.IsRedundantWith(site.MemberOf(r)) && !s.cfg.Registry.Revoked(r.Chain)
+	return r.ID != s.cfg.Self.ID && !r.Left && self.IsRedundantWith(site.MemberOf(r)) && !s.cfg.Revocations.Revoked(r.Chain)
 }
 
 // loosenMapped turns conntrack's check of TCP sequence numbers off for the connections that Config.Map translates, if

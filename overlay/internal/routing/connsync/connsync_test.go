@@ -63,7 +63,8 @@ func newPair(t *testing.T) (locals [2]*peerstest.Local, services [2]*Service, ta
 		locals[i], tables[i] = l, new(table)
 		services[i] = New(Config{
 			Self: l.Self, Report: l.Report, Registry: l.Registry, Peers: l.Table, API: api, Routes: tables[i], Table: tables[i],
-			Map: netmap.Table{{LAN: netip.MustParsePrefix("192.168.1.0/24"), Mesh: netip.MustParsePrefix("10.7.7.0/24")}},
+			Revocations: l.Revocations,
+			Map:         netmap.Table{{LAN: netip.MustParsePrefix("192.168.1.0/24"), Mesh: netip.MustParsePrefix("10.7.7.0/24")}},
 		})
 	}
 	for i, l := range locals {

@@ -81,7 +81,7 @@ func (s *Service) endpointsInsideMesh() []netip.Addr {
 		}
 	}
 	for _, r := range s.cfg.Registry.All() {
-		if r.ID == s.cfg.Self.ID || r.Left || s.cfg.Registry.Revoked(r.Chain) {
+		if r.ID == s.cfg.Self.ID || r.Left || s.cfg.Revocations.Revoked(r.Chain) {
 			continue
 		}
 		// The rate limit is consulted only for a record that has an endpoint inside the mesh.

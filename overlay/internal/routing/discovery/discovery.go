@@ -17,6 +17,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/overlay/internal/host/portmap"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/netmap"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/via"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/path"
@@ -54,16 +55,17 @@ type Listener interface {
 
 // Config is the configuration of a Service.
 type Config struct {
-	Self     *state.Identity
-	Report   *telemetry.Reporter
-	Activity *loop.Activity
-	Registry *peers.Registry
-	Peers    *peers.Table
-	Host     router.Host
-	Port     Port
-	Prober   Prober
-	Device   Device
-	Listener Listener
+	Self        *state.Identity
+	Report      *telemetry.Reporter
+	Activity    *loop.Activity
+	Registry    Registry
+	Revocations record.Revocations
+	Peers       *peers.Table
+	Host        router.Host
+	Port        Port
+	Prober      Prober
+	Device      Device
+	Listener    Listener
 
 	Endpoints, Seeds         []netip.AddrPort                                             // as configured
 	EndpointNames, SeedNames []string                                                     // valid for ParseHostPort

@@ -41,6 +41,7 @@ func newService(cfg Config) (*Service, *peerstest.Local, *record.Record, candida
 		}}))
 	}
 	cfg.Self, cfg.Report, cfg.Registry, cfg.Peers = l.Self, l.Report, l.Registry, l.Table
+	cfg.Revocations = l.Revocations
 	cfg.Port, cfg.Prober, cfg.Listener = probed, probed, probed
 	return New(cfg), l, l.Add(l.CA.Gateway("gw-two", "two", "10.2.0.0/16").Record()), probed
 }

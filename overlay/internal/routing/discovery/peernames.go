@@ -47,7 +47,7 @@ func (s *Service) unreachableWithNames() []*record.Record {
 		if len(r.EndpointNames) == 0 || r.ID == s.cfg.Self.ID || r.Left || s.cfg.Peers.Alive(r.ID) {
 			return false
 		}
-		return s.cfg.Peers.Knows(r.ID) || (isolated() && !s.cfg.Registry.Revoked(r.Chain))
+		return s.cfg.Peers.Knows(r.ID) || (isolated() && !s.cfg.Revocations.Revoked(r.Chain))
 	}
 	records := slices.Concat(s.cfg.Registry.All(), s.cfg.Registry.Expired())
 	return slices.DeleteFunc(records, func(r *record.Record) bool { return !wanted(r) })

@@ -20,7 +20,8 @@ func newRoutingSite() (s *Site, l *peerstest.Local, otherSite trust.GatewayID) {
 	l, lans := peerstest.New(), new(router.LANs)
 	s = New(Config{
 		Self: l.Self, Report: l.Report, Registry: l.Registry, Peers: l.Table, LANs: lans, Redistribute: true,
-		Publisher: announcetest.New(l, lans, []record.Route{{Prefix: transit}}), Started: time.Now().Add(-time.Hour),
+		Revocations: l.Revocations,
+		Publisher:   announcetest.New(l, lans, []record.Route{{Prefix: transit}}), Started: time.Now().Add(-time.Hour),
 	})
 	otherSite = l.Add(l.CA.Gateway("gw-two", "two").Record()).ID
 	l.SetPath(otherSite, "192.0.2.20:17946", true)

@@ -37,7 +37,7 @@ func (s *Site) Notify(object []byte, pause time.Duration) {
 // NotifyRevoked sends a revoked peer its revocation, before the peer is removed from the port. If the datagram is lost,
 // the peer learns of the revocation when its next introduction is refused.
 func (s *Site) NotifyRevoked(r *record.Record) {
-	revocations := s.cfg.Registry.RevocationsAgainst(r.Chain)
+	revocations := s.cfg.Revocations.Against(r.Chain)
 	if len(revocations) == 0 || !s.cfg.Peers.Alive(r.ID) {
 		return
 	}

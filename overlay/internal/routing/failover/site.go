@@ -33,15 +33,16 @@ type Listener interface {
 
 // Config has the dependencies of a Site.
 type Config struct {
-	Self      *state.Identity
-	Report    *telemetry.Reporter
-	Registry  *peers.Registry
-	Peers     *peers.Table
-	Publisher *announce.Publisher
-	LANs      *router.LANs
-	Host      interface{ WithdrawOwnAddresses() } // router.Host
-	Model     func() *site.Model                  // reconcile.Reconciler.Site; nil: no attached peers
-	Listener  Listener
+	Self        *state.Identity
+	Report      *telemetry.Reporter
+	Registry    Registry
+	Revocations Revocations
+	Peers       *peers.Table
+	Publisher   *announce.Publisher
+	LANs        *router.LANs
+	Host        interface{ WithdrawOwnAddresses() } // router.Host
+	Model       func() *site.Model                  // reconcile.Reconciler.Site; nil: no attached peers
+	Listener    Listener
 
 	Started      time.Time // of this run, by the wall clock
 	Redistribute bool      // see Exports

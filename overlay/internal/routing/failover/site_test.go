@@ -31,7 +31,8 @@ func newPair() (*Site, *peerstest.Local, trust.GatewayID) {
 	l, lans := peerstest.New(), new(router.LANs)
 	s := New(Config{
 		Self: l.Self, Report: l.Report, Registry: l.Registry, Peers: l.Table, Publisher: announcetest.New(l, lans, nil),
-		LANs: lans, Host: stub{l.Calls}, Listener: stub{l.Calls}, Started: time.Now().Add(-time.Hour),
+		Revocations: l.Revocations,
+		LANs:        lans, Host: stub{l.Calls}, Listener: stub{l.Calls}, Started: time.Now().Add(-time.Hour),
 	})
 	standby := l.Add(l.CA.Gateway("gw-standby", "one", lan.String()).Record(func(r *record.Record) { r.Routes = []record.Route{{Prefix: lan, Priority: 5}} }))
 	l.SetPath(standby.ID, "192.0.2.9:17946", true)

@@ -84,18 +84,19 @@ type Listener interface {
 
 // Config has the dependencies and settings of an Introducer.
 type Config struct {
-	Self      *state.Identity
-	Report    *telemetry.Reporter
-	Activity  *loop.Activity
-	Registry  *peers.Registry
-	Peers     *peers.Table
-	Port      Port
-	Prober    Prober
-	Streams   Streams
-	Discovery *discovery.Service
-	Publisher *announce.Publisher
-	Renewer   Renewer
-	Listener  Listener
+	Self        *state.Identity
+	Report      *telemetry.Reporter
+	Activity    *loop.Activity
+	Registry    Registry
+	Revocations Revocations
+	Peers       *peers.Table
+	Port        Port
+	Prober      Prober
+	Streams     Streams
+	Discovery   *discovery.Service
+	Publisher   *announce.Publisher
+	Renewer     Renewer
+	Listener    Listener
 
 	// Admit may refuse a verified member that is a leaf, or the peer of a leaf. nil admits all.
 	Admit func(trust.GatewayID) error

@@ -58,9 +58,11 @@ func newIntroducer(seeds ...netip.AddrPort) (*Introducer, *peerstest.Local, *sta
 	l.Add(two.Record())
 	i := New(Config{
 		Self: l.Self, Report: l.Report, Registry: l.Registry, Peers: l.Table, Port: s, Prober: s, Streams: s, Listener: s, Boot: trust.BootID{3},
-		Publisher: announcetest.New(l, new(router.LANs), nil),
+		Revocations: l.Revocations,
+		Publisher:   announcetest.New(l, new(router.LANs), nil),
 		Discovery: discovery.New(discovery.Config{
 			Self: l.Self, Registry: l.Registry, Peers: l.Table, Port: s, Seeds: seeds, Host: statetest.Must(router.Open(router.Config{Virtual: true})),
+			Revocations: l.Revocations,
 		}),
 	})
 	l.Calls.Take()
@@ -104,7 +106,7 @@ func TestInvalidIntroductionsAreRefusedAndCounted(t *testing.T) {
 	i, l, two := newIntroducer()
 	three, revoked := l.CA.Gateway("gw-three", "three"), l.CA.Gateway("gw-four", "four")
 	foreign := statetest.NewCA().Gateway("gw-five", "five")
-	if err := l.Registry.MergeRevocations([][]byte{l.CA.Revoke(revoked, time.Now().AddDate(0, 2, 0))}); err != nil {
+	if err := l.Revocations.Merge([][]byte{l.CA.Revoke(revoked, time.Now().AddDate(0, 2, 0))}); err != nil {
 		t.Fatal(err)
 	}
 	l.Calls.Take()

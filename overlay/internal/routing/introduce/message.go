@@ -15,7 +15,7 @@ func (i *Introducer) Message() []byte {
 		Record:      i.cfg.Publisher.Own().Raw,
 		Boot:        i.cfg.Boot,
 		Epochs:      i.cfg.Self.Root.Epochs(),
-		Revocations: i.cfg.Registry.Revocations(),
+		Revocations: i.cfg.Revocations.All(),
 	}
 	b, err := intro.Encode()
 	if err != nil { // too many revocations for one message; anti-entropy delivers them
@@ -33,13 +33,14 @@ func (i *Introducer) Message() []byte {
 // The record must then be valid, belong to the authenticated identity, and be neither revoked nor this gateway's own.
 // While its own certificate is expired, this gateway refuses the introduction, and asks the caller for a renewal.
 func (i *Introducer) Verify(identity trust.IdentityKey, b []byte, from via.Path) (trust.GatewayID, error) {
-	report, registry := i.cfg.Report, i.cfg.Registry
+	report := i.cfg.Report
+	registry := i.cfg.Registry
 	intro, err := trust.DecodeIntroduction(b)
 	if err != nil {
 		report.Count("introduction.format")
 		return trust.GatewayID{}, err
 	}
-	if err := registry.MergeRevocations(slices.Concat(intro.Epochs, intro.Revocations)); err != nil {
+	if err := i.cfg.Revocations.Merge(slices.Concat(intro.Epochs, intro.Revocations)); err != nil {
 		report.Count("introduction.revocations")
 		return trust.GatewayID{}, err
 	}
@@ -57,12 +58,12 @@ func (i *Introducer) Verify(identity trust.IdentityKey, b []byte, from via.Path)
 	}
 	// A member that was restored from a backup may present a certificate of a revoked issuing key. If the registry has a later,
 	// valid record of the member, that record counts instead. The member gets its later certificate back from that record.
-	if later, ok := registry.Get(r.ID); ok && registry.KeyRevoked(r.Chain.Delegation) {
+	if later, ok := registry.Get(r.ID); ok && i.cfg.Revocations.KeyRevoked(r.Chain.Delegation) {
 		if later.Order().Compare(r.Order()) > 0 && registry.IsMember(later) {
 			r = later
 		}
 	}
-	if registry.Revoked(r.Chain) {
+	if i.cfg.Revocations.Revoked(r.Chain) {
 		report.Count("introduction.revoked")
 		report.Refuse(r.Chain.Certificate.Gateway, "it was removed, and came back from %v", from.Host())
 		return trust.GatewayID{}, trust.ErrRevoked

@@ -14,6 +14,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/wire"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/policydb"
 )
 
 // An issuer can grant a DNS domain, such as corp.example, to any site. That site would then get the queries for the
@@ -57,7 +58,7 @@ type domainVersion struct {
 	records  [32]byte // the summary of the registry
 	self     *trust.Certificate
 	settings uint64 // Service.changes
-	policy   *peers.Policy
+	policy   *policydb.Policy
 }
 
 // longest returns the longest domain that contains a name, or "".
@@ -118,7 +119,7 @@ func (s *Service) servedDomains() (domains []string) {
 
 // domains returns the current domainTable, and rebuilds the table if one of its inputs has changed.
 func (s *Service) domains() *domainTable {
-	version := domainVersion{s.cfg.Registry.Summary(), s.cfg.Self.Certificate(), s.changes.Load(), s.cfg.Registry.Policy()}
+	version := domainVersion{s.cfg.Registry.Summary(), s.cfg.Self.Certificate(), s.changes.Load(), s.cfg.Policies.Current()}
 	t := s.table.Load()
 	if t == nil || t.version != version {
 		t = s.buildDomains(version)
@@ -290,7 +291,7 @@ func (f domainFilter) accepted(org, domain string) (parts []string, refusal stri
 // declaredImports returns a filter for the imports that the organisation's signed policy declares. It returns nil if the
 // policy declares none, which means that all domains are imported.
 func (s *Service) declaredImports() *domainFilter {
-	b := s.cfg.Registry.Boundary()
+	b := s.cfg.Policies.Boundary()
 	if b == nil || b.Imports == nil {
 		return nil
 	}

@@ -70,7 +70,10 @@ func (m *mesh) open(member *statetest.Gateway, mapping ...netmap.Entry) *gateway
 		}
 		return g.HandleResolve(ctx, from, req, resp)
 	})
-	g.Service = New(Config{Self: g.Self, Report: g.Report, Registry: g.Registry, Peers: m, API: api, Streams: g, Routes: m, Host: m, ACL: m, Map: mapping})
+	g.Service = New(Config{
+		Self: g.Self, Report: g.Report, Registry: g.Registry, Peers: m, API: api, Streams: g, Routes: m, Host: m, ACL: m, Map: mapping,
+		Policies: g.Policies,
+	})
 	m.gateways = append(m.gateways, g)
 	go func() { _ = g.RunPipelines(m.t.Context()) }()
 	return g
@@ -262,7 +265,7 @@ func TestNamesFollowChangesAndOutlastAGateway(t *testing.T) {
 	one.want(lan, "nas.two.planet.internal A", "NOERROR 10.2.0.5")
 	standby.down = false
 	one.want(lan, "nas.two.planet.internal A", "NOERROR 10.2.0.6")
-	if err := one.Registry.MergeRevocations([][]byte{m.ca.Revoke(standby.Gateway, standby.Self.Certificate().NotAfter)}); err != nil {
+	if err := one.Revocations.Merge([][]byte{m.ca.Revoke(standby.Gateway, standby.Self.Certificate().NotAfter)}); err != nil {
 		t.Fatal(err)
 	}
 	active.publish(Settings{})

@@ -37,7 +37,6 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
-	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
@@ -77,7 +76,8 @@ type ACL interface {
 type Config struct {
 	Self     *state.Identity
 	Report   *telemetry.Reporter
-	Registry *peers.Registry
+	Registry Registry
+	Policies Policies
 	Peers    interface{ Alive(trust.GatewayID) bool } // peers.Table
 	API      *peerapi.API
 	Streams  peerapi.Streams

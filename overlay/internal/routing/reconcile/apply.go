@@ -57,7 +57,7 @@ func (c *Reconciler) apply(ctx context.Context) error {
 
 // publishNewPolicy triggers the publisher if no pass has installed the current ACL yet. See slowPass.
 func (c *Reconciler) publishNewPolicy() {
-	if !c.cfg.Registry.Enforces(c.cfg.Registry.PolicyStamp()) {
+	if !c.cfg.Policies.Enforces(c.cfg.Policies.Stamp()) {
 		c.cfg.Publisher.Trigger()
 	}
 }
@@ -69,10 +69,10 @@ func (c *Reconciler) applyOnce(ctx context.Context) error {
 	defer scratchPool.Put(buf)
 
 	// Compute the desired state.
-	rulesVersion := c.cfg.Registry.RulesVersion()
+	rulesVersion := c.cfg.Policies.RulesVersion()
 	attachmentsVersion := c.attachmentsSet.Load()
 	// AwaitCertificates must wait while the host may have rules that name an OpenVPN certificate of this site.
-	namesCertificates := policy.NamesCertificateAt(c.cfg.Self.Certificate().Site, c.cfg.Registry.Rules())
+	namesCertificates := policy.NamesCertificateAt(c.cfg.Self.Certificate().Site, c.cfg.Policies.Rules())
 	if namesCertificates { // the flag is set before the host gets such rules, and cleared only after they are gone
 		c.namesCertificates.Store(true)
 	}
@@ -85,7 +85,7 @@ func (c *Reconciler) applyOnce(ctx context.Context) error {
 		c.publishSite(model)
 	}
 	host := c.hostState(in, want, model)
-	if c.cfg.Registry.RulesVersion() != rulesVersion { // the imports may come from one document, and the rules from the next
+	if c.cfg.Policies.RulesVersion() != rulesVersion { // the imports may come from one document, and the rules from the next
 		c.site.Store(oldModel)
 		return errRulesChanged
 	}
@@ -121,7 +121,7 @@ func (c *Reconciler) applyOnce(ctx context.Context) error {
 	err = c.cfg.Host.Apply(ctx, host)
 	c.attachmentsApplied.Store(attachmentsVersion)
 	c.namesCertificates.Store(namesCertificates)
-	if changed := c.cfg.Registry.SetEnforced(rulesVersion); changed {
+	if changed := c.cfg.Policies.SetEnforced(rulesVersion); changed {
 		c.cfg.Publisher.Trigger()
 	}
 	c.publishSite(model)

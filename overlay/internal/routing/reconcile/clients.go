@@ -24,7 +24,7 @@ func (c *Reconciler) publishClients(m *site.Model) []finding.Finding {
 		c.cfg.Publisher.SetClients(nil)
 		return nil
 	}
-	named := policy.CertificatesAt(m.Self.Site.Name, c.cfg.Registry.WithLocalRules(c.cfg.Registry.Policy().Rules))
+	named := policy.CertificatesAt(m.Self.Site.Name, c.cfg.Policies.WithLocalRules(c.cfg.Policies.Current().Rules))
 	clients := slices.DeleteFunc(slices.Clone(m.Self.Clients), func(client record.Client) bool {
 		return !named[client.Name] || !cidr.CoveredBy(client.Prefix, m.Self.Granted)
 	})
@@ -58,7 +58,7 @@ func (c *Reconciler) clientFilter(peers []policy.Member) *policy.Filter {
 	if len(sources) == 0 {
 		return nil
 	}
-	filter := policy.ClientsAt(c.cfg.Registry.PolicyMember(m.Self), cidr.Normalize(sources), c.cfg.Registry.Policy().Rules, peers)
+	filter := policy.ClientsAt(c.cfg.Policies.PolicyMember(m.Self), cidr.Normalize(sources), c.cfg.Policies.Current().Rules, peers)
 	if filter != nil {
 		filter.Observer = c.cfg.Observer
 	}
@@ -74,7 +74,7 @@ func (c *Reconciler) clientFilter(peers []policy.Member) *policy.Filter {
 func (c *Reconciler) AwaitCertificates(ctx context.Context) (named bool, _ error) {
 	wanted := c.attachmentsSet.Load()
 	ownSite := c.cfg.Self.Certificate().Site
-	if !policy.NamesCertificateAt(ownSite, c.cfg.Registry.Rules()) && !c.namesCertificates.Load() {
+	if !policy.NamesCertificateAt(ownSite, c.cfg.Policies.Rules()) && !c.namesCertificates.Load() {
 		return false, nil
 	}
 	for c.attachmentsApplied.Load() < wanted {

@@ -47,7 +47,7 @@ func TestPrivatePrefixOfARemovedGatewayStaysUnreachable(t *testing.T) {
 	three.Renew(func(c *trust.Certificate) { c.Grants = c.Grants[1:] })
 	f.Add(three.Record())
 	f.mustHold(t, "after a release", "[10.2.0.0/16 10.3.2.0/24 198.51.100.0/24]")
-	if err := f.Registry.MergeRevocations([][]byte{f.CA.Revoke(three, time.Now().Add(time.Hour))}); err != nil {
+	if err := f.Revocations.Merge([][]byte{f.CA.Revoke(three, time.Now().Add(time.Hour))}); err != nil {
 		t.Fatal(err)
 	}
 	f.mustHold(t, "after the removal", "[10.2.0.0/16 10.3.2.0/24]")

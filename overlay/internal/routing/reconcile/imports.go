@@ -36,7 +36,7 @@ func (c *Reconciler) importFilter() engine.ImportFilter {
 	f.Organisation = own.Organisation
 	f.Ranges = own.Ranges // strict never refuses the address ranges of this gateway's organisation
 	// The boundary is the part of the document that declares the default verdict and the imports.
-	if b := c.cfg.Registry.Boundary(); b != nil && b.Imports != nil {
+	if b := c.cfg.Policies.Boundary(); b != nil && b.Imports != nil {
 		f.Declared = []engine.Import{} // an empty list accepts no route of another organisation, whereas nil accepts all
 		for _, i := range b.Imports {
 			if i.Prefix.IsValid() {

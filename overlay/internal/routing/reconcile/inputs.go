@@ -38,7 +38,7 @@ var scratchPool = sync.Pool{New: func() any {
 func (c *Reconciler) inputs(buf *scratch) engine.Inputs {
 	now := c.cfg.Self.Now()
 	records := slices.DeleteFunc(c.cfg.Registry.All(), func(r *record.Record) bool {
-		return c.cfg.Registry.Revoked(r.Chain) || !r.ValidAt(now)
+		return c.cfg.Revocations.Revoked(r.Chain) || !r.ValidAt(now)
 	})
 	buf.announcements = c.announcements.appendAll(buf.announcements[:0], records)
 	c.refreshHost(buf.announcements)

@@ -25,6 +25,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/engine"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/netmap"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/path"
@@ -62,19 +63,21 @@ type Listener interface {
 
 // Config has the dependencies and settings of a Reconciler.
 type Config struct {
-	Self      *state.Identity
-	Report    *telemetry.Reporter
-	Activity  *loop.Activity
-	Registry  *peers.Registry
-	Peers     *peers.Table
-	Prober    Prober
-	Host      router.Host
-	LANs      *router.LANs
-	Device    wgdev.Device
-	Discovery *discovery.Service
-	Publisher *announce.Publisher
-	Listener  Listener
-	Observer  policy.Observer // receives the hits of the ACL's rules; may be nil
+	Self        *state.Identity
+	Report      *telemetry.Reporter
+	Activity    *loop.Activity
+	Registry    Registry
+	Revocations record.Revocations
+	Policies    Policies
+	Peers       *peers.Table
+	Prober      Prober
+	Host        router.Host
+	LANs        *router.LANs
+	Device      wgdev.Device
+	Discovery   *discovery.Service
+	Publisher   *announce.Publisher
+	Listener    Listener
+	Observer    policy.Observer // receives the hits of the ACL's rules; may be nil
 
 	// PeerRequestedSession reports whether a new peer has asked for the session, and therefore has the first packet to send. Nil means never.
 	PeerRequestedSession func(trust.GatewayID) bool

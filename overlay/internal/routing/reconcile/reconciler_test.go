@@ -79,6 +79,7 @@ func newFixture(t *testing.T) *fixture {
 	t.Cleanup(func() { _ = device.Close() })
 	f.c = New(Config{
 		Self: f.Self, Report: f.Report, Registry: f.Registry, Peers: f.Table, Prober: f.stub, Host: f.host, LANs: lans, Device: device,
+		Revocations: f.Revocations, Policies: f.Policies,
 		Discovery: discovery.New(discovery.Config{Self: f.Self, Host: f.host, Port: f.stub}),
 		Publisher: announcetest.New(f.Local, lans, nil), Listener: f.stub, MTU: 1420,
 	})
@@ -295,7 +296,7 @@ func TestDeviceNeverHasAPrefixUnderTheRulesOfAStateWithoutIt(t *testing.T) {
 		if !imported {
 			rules, imports = nil, []engine.Import{{Prefix: netip.MustParsePrefix("192.168.0.0/16")}}
 		}
-		f.Registry.SetLocalPolicy(rules, false)
+		f.Policies.SetLocal(rules, false)
 		f.c.SetImports(imports)
 		if f.mustApply(t); device.has != imported {
 			t.Fatalf("imported is %v, and the device has the prefix: %v", imported, device.has)
@@ -331,14 +332,14 @@ func TestPolicyIsPublishedWhileASlowPassInstallsIt(t *testing.T) {
 
 		offer := func(text string) {
 			signed := trust.Policy{Delegation: f.CA.Delegation, Time: time.Now(), By: "gw-two", Text: text}
-			if err := f.Registry.OfferPolicy(statetest.Must(signed.Sign(f.Self.Mesh, f.CA.Issuing))); err != nil {
+			if err := f.Policies.Offer(statetest.Must(signed.Sign(f.Self.Mesh, f.CA.Issuing))); err != nil {
 				t.Fatal(err)
 			}
 			f.c.PolicyChanged()
 		}
 		wantRecord := func(when string, inForce bool) {
 			r := publisher.Own()
-			if r.Policy != f.Registry.PolicyStamp() || (r.Capabilities&record.PolicyNotInForce == 0) != inForce {
+			if r.Policy != f.Policies.Stamp() || (r.Capabilities&record.PolicyNotInForce == 0) != inForce {
 				t.Errorf("%s: the record has the policy %v and the capabilities %b", when, r.Policy, r.Capabilities)
 			}
 		}

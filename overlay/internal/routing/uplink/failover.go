@@ -59,7 +59,7 @@ type Prober interface {
 type Config struct {
 	Report    *telemetry.Reporter
 	Activity  *loop.Activity
-	Registry  *peers.Registry
+	Registry  Registry
 	Peers     *peers.Table
 	Prober    Prober
 	Host      router.Host

@@ -40,7 +40,10 @@ func newFailover(uplinks ...string) (*Failover, *peerstest.Local, *fakeHost) {
 		h.facts.Interfaces = append(h.facts.Interfaces, hostnet.Interface{Name: name, Up: true, Running: true})
 		h.facts.Routes = h.facts.Routes.With(hostnet.HostRoute{Prefix: netip.MustParsePrefix("0.0.0.0/0"), Interface: name, Metric: i})
 	}
-	d := discovery.New(discovery.Config{Self: l.Self, Report: l.Report, Registry: l.Registry, Peers: l.Table, Host: h, Port: h})
+	d := discovery.New(discovery.Config{
+		Self: l.Self, Report: l.Report, Registry: l.Registry, Peers: l.Table, Host: h, Port: h,
+		Revocations: l.Revocations,
+	})
 	return New(Config{Report: l.Report, Registry: l.Registry, Peers: l.Table, Prober: h, Host: h, Discovery: d}), l, h
 }
 

@@ -20,6 +20,7 @@ func New(l *peerstest.Local, lans *router.LANs, routes []record.Route) *announce
 	s := stub{l.Calls}
 	p := announce.New(announce.Config{
 		Self: l.Self, Report: l.Report, Registry: l.Registry, Sequence: statetest.Must(state.OpenSequence(l.Store)),
+		Revocations: l.Revocations, Signers: l.Signers, PeerKeys: l.PeerKeys, Policies: l.Policies,
 		LANs: lans, Host: s, Port: s, Listener: s, Routes: routes, Stale: loop.NewTrigger(),
 	})
 	return statetest.Must(p, p.PublishFirst())

@@ -1,4 +1,4 @@
-package peers_test
+package policydb_test
 
 import (
 	"crypto/ed25519"
@@ -13,6 +13,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers/peerstest"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/policydb"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state/statetest"
 )
 
@@ -25,7 +26,7 @@ func signPolicy(l *peerstest.Local, text string, at time.Time) trust.Policy {
 
 func mustOfferPolicy(t *testing.T, l *peerstest.Local, p trust.Policy) {
 	t.Helper()
-	if err := l.Registry.OfferPolicy(p.Raw); err != nil {
+	if err := l.Policies.Offer(p.Raw); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -33,8 +34,8 @@ func mustOfferPolicy(t *testing.T, l *peerstest.Local, p trust.Policy) {
 // pendingDenials reports in which directions the lack of a policy denies a connection with another organisation.
 func pendingDenials(l *peerstest.Local) (inbound, outbound bool) {
 	far := netip.MustParsePrefix("10.9.0.1/32")
-	filter := policy.At(policy.Member{Organisation: "lab"}, l.Registry.Rules(), []policy.Member{{Organisation: "kyoto", Prefixes: []netip.Prefix{far}}})
-	pending := func(r policy.Rule) bool { return !r.Allow && r.Text == peers.PolicyPending }
+	filter := policy.At(policy.Member{Organisation: "lab"}, l.Policies.Rules(), []policy.Member{{Organisation: "kyoto", Prefixes: []netip.Prefix{far}}})
+	pending := func(r policy.Rule) bool { return !r.Allow && r.Text == policydb.Pending }
 	return pending(filter.Match(policy.Flow{From: far.Addr()})), pending(filter.Outbound().Match(policy.Flow{To: far.Addr()}))
 }
 
@@ -72,7 +73,7 @@ func TestGatewayWithoutTheCurrentACLDeniesEverything(t *testing.T) {
 				t.Errorf("%s: denies inbound connections: %v, outbound connections: %v", tt.name, inbound, outbound)
 			}
 			mustOfferPolicy(t, l, next)
-			if rules := l.Registry.Rules(); len(rules) != 1 || rules[0].Text != tightACL {
+			if rules := l.Policies.Rules(); len(rules) != 1 || rules[0].Text != tightACL {
 				t.Errorf("%s: after the fetch: rules %+v", tt.name, rules)
 			}
 		})
@@ -90,7 +91,7 @@ func TestGatewayThatKnowsOnlyAnotherOrganisationDeniesInboundConnections(t *test
 		t.Errorf("denies inbound connections: %v, outbound connections: %v", inbound, outbound)
 	}
 	l.Add(l.CA.Gateway("gw-two", "two").Record())
-	if err := l.Registry.PolicyMissing(); err != nil {
+	if err := l.Policies.Missing(); err != nil {
 		t.Error(err)
 	}
 }
@@ -98,19 +99,19 @@ func TestGatewayThatKnowsOnlyAnotherOrganisationDeniesInboundConnections(t *test
 func TestFetchedACLIsEnforcedWithAFullDiskAndStoredLater(t *testing.T) {
 	l := peerstest.New()
 	l.Store.Full.Store(true)
-	if err := l.Registry.StorePolicy(signPolicy(l, wideACL, time.Now()).Raw); err == nil || l.Registry.Policy().Raw != nil {
+	if err := l.Policies.OfferOwn(signPolicy(l, wideACL, time.Now()).Raw); err == nil || l.Policies.Current().Raw != nil {
 		t.Errorf("the operator's change took effect without the disk: %v", err)
 	}
 	mustOfferPolicy(t, l, signPolicy(l, tightACL, time.Now()))
-	if err := l.Self.Flush(); err == nil || l.Registry.Policy().Text != tightACL {
-		t.Errorf("Flush = %v, policy %q", err, l.Registry.Policy().Text)
+	if err := l.Self.Flush(); err == nil || l.Policies.Current().Text != tightACL {
+		t.Errorf("Flush = %v, policy %q", err, l.Policies.Current().Text)
 	}
 	l.Store.Full.Store(false)
 	if err := l.Self.Flush(); err != nil {
 		t.Errorf("with space: Flush = %v", err)
 	}
-	if l.Restart(); l.Registry.Policy().Text != tightACL {
-		t.Errorf("after a restart: %q", l.Registry.Policy().Text)
+	if l.Restart(); l.Policies.Current().Text != tightACL {
+		t.Errorf("after a restart: %q", l.Policies.Current().Text)
 	}
 }
 
@@ -127,19 +128,19 @@ func TestACLThatARecoveryMissedCountsUnlessItsKeyIsStolen(t *testing.T) {
 					Kind: trust.RevokeEpoch, Target: trust.EpochTarget(0), KeepUntil: time.Now().AddDate(0, 0, 32), Number: 1,
 				}.Sign(member.Self.Mesh, member.CA.Authority)))
 			}
-			if err := errors.Join(member.Registry.MergeRevocations(news), issuer.Registry.MergeRevocations(news)); err != nil {
+			if err := errors.Join(member.Revocations.Merge(news), issuer.Revocations.Merge(news)); err != nil {
 				t.Fatal(err)
 			}
 			kept := signPolicy(issuer, wideACL, time.Now().Add(-time.Hour))
 			mustOfferPolicy(t, issuer, kept)
-			if err := member.Registry.OfferPolicy(kept.Raw); (err == nil) != stolen {
+			if err := member.Policies.Offer(kept.Raw); (err == nil) != stolen {
 				t.Errorf("stolen %t: the member is offered the older ACL: %v", stolen, err)
 			}
-			if _, ok := issuer.Registry.MissedPolicy(missed.Raw); ok == stolen {
+			if _, ok := issuer.Policies.Missed(missed.Raw); ok == stolen {
 				t.Errorf("stolen %t: the issuer may sign it again: %t", stolen, ok)
 			}
 			time.Sleep(32 * 24 * time.Hour) // virtual
-			if _, ok := issuer.Registry.MissedPolicy(missed.Raw); ok {
+			if _, ok := issuer.Policies.Missed(missed.Raw); ok {
 				t.Errorf("stolen %t: the replaced key still counts after 32 days", stolen)
 			}
 		})
@@ -157,7 +158,7 @@ func TestConcurrentPolicyIsReported(t *testing.T) {
 	offer := func(p trust.Policy, conflict bool) trust.Policy {
 		t.Helper()
 		mustOfferPolicy(t, l, p)
-		if got := l.Registry.Policy().Conflict; (got != "") != conflict || (len(l.Report.Warnings()) > 0) != conflict {
+		if got := l.Policies.Current().Conflict; (got != "") != conflict || (len(l.Report.Warnings()) > 0) != conflict {
 			t.Errorf("%q: conflict %q, warnings %q", p.Text, got, l.Report.Warnings())
 		}
 		return p
@@ -177,12 +178,45 @@ func TestConcurrentPolicyIsReported(t *testing.T) {
 func TestPolicyWithoutAHistoryDoesNotDropTheDefault(t *testing.T) {
 	l := peerstest.New()
 	list := trust.SignerList{Signers: []trust.Signer{trust.NewSigner(l.CA.Delegation, "gw-two")}}
-	if err := l.Registry.StoreSigners(statetest.Must(trust.SignerVersion{Delegation: l.CA.Delegation, List: list}.Sign(l.Self.Mesh, l.CA.Issuing))); err != nil {
+	if err := l.Signers.Store(statetest.Must(trust.SignerVersion{Delegation: l.CA.Delegation, List: list}.Sign(l.Self.Mesh, l.CA.Issuing))); err != nil {
 		t.Fatal(err)
 	}
-	closed := statetest.Must(new(policy.Closed()).Append("", l.Registry.OwnOrganisation()))
+	closed := statetest.Must(new(policy.Closed()).Append("", l.Policies.OwnOrganisation()))
 	mustOfferPolicy(t, l, signPolicy(l, closed, time.Now()))
-	if err := l.Registry.OfferPolicy(signPolicy(l, wideACL, time.Now().Add(time.Second)).Raw); err == nil || l.Registry.Boundary() == nil {
+	if err := l.Policies.Offer(signPolicy(l, wideACL, time.Now().Add(time.Second)).Raw); err == nil || l.Policies.Boundary() == nil {
 		t.Errorf("the policy has replaced the document: %v", err)
+	}
+}
+
+func TestEarlierRecordCountsOnlyIfItIsOursAndNotFromTheFuture(t *testing.T) {
+	l := peerstest.New()
+	with := func(at time.Time) func(*record.Record) {
+		signed := statetest.Must(trust.Policy{Delegation: l.CA.Delegation, Time: at, By: "gw-one"}.Sign(l.Self.Mesh, l.CA.Issuing))
+		return func(r *record.Record) { r.Policy = statetest.Must(l.Self.Root.VerifyPolicy(signed)).Stamp }
+	}
+	past, other := with(time.Now().Add(-time.Hour)), l.CA.Gateway("gw-two", "two")
+	forged := l.Gateway.Record(past)
+	forged[len(forged)-1]++
+	for name, raw := range map[string][]byte{"empty": nil, "forged": forged, "of a peer": other.Record(past)} {
+		if err := l.Registry.OfferEarlierRecord(raw); err == nil || l.Policies.Missing() != nil {
+			t.Errorf("%s: %v, %v", name, err, l.Policies.Missing())
+		}
+	}
+	if err := l.Registry.OfferEarlierRecord(l.Gateway.Record(with(time.Now().Add(time.Hour)))); err != nil || l.Policies.Missing() != nil {
+		t.Errorf("from the future: %v, %v", err, l.Policies.Missing())
+	}
+	if err := l.Registry.OfferEarlierRecord(l.Gateway.Record(past)); err != nil || l.Policies.Missing() == nil {
+		t.Errorf("ours: %v, and the policy is not missing", err)
+	}
+	if inbound, outbound := pendingDenials(l); !inbound || !outbound { // the lost ACL may have outbound rules
+		t.Errorf("after a restore: denies inbound connections: %v, outbound connections: %v", inbound, outbound)
+	}
+	l.Add(other.Record(past))
+	l.Add(other.Record())
+	if got := peers.Names(l.Registry.RolledBack()); len(got) != 1 {
+		t.Errorf("rolled back: %v", got)
+	}
+	if l.Add(other.Record(past)); len(l.Registry.RolledBack()) != 0 {
+		t.Error("a gateway that has fetched its ACL again counts as rolled back")
 	}
 }

@@ -1,13 +1,17 @@
-package peers_test
+package trustdb_test
 
 import (
 	"crypto/ed25519"
 	"errors"
+	"fmt"
 	"slices"
 	"testing"
 	"time"
 
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/meshdb"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers/peerstest"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state/statetest"
@@ -55,8 +59,8 @@ func TestSignerListFollowsOnlyItsSigners(t *testing.T) {
 	l := peerstest.New()
 	a, b, outsider := currentIssuer(l.CA), newIssuer(l.CA), newIssuer(l.CA)
 	both := listOf(a, b)
-	l.Registry.LimitSigners(nil, true)
-	offer := func(raws [][]byte) error { return l.Registry.OfferSigners(raws) }
+	l.Pins.Limit(nil, true, l.Registry)
+	offer := func(raws [][]byte) error { return l.Signers.Offer(raws) }
 	expect(t, "a first version that the pins refuse", offer(b.signs(both)), trust.ErrNotSigner)
 	expect(t, "the first version", offer(a.signs(both)), nil)
 	expect(t, "an outsider", offer(outsider.signs(listOf(outsider))), trust.ErrNotSigner)
@@ -75,10 +79,10 @@ func TestSignerListFollowsOnlyItsSigners(t *testing.T) {
 		return [][]byte{statetest.Must(v.Sign(a.mesh, a.key))}
 	}
 	removed := trust.Chain{Delegation: b.delegation, Certificate: &trust.Certificate{Identity: trust.IdentityKey{1}}}
-	expect(t, "an earlier removal", l.Registry.MergeRevocations(revocation(removed.Certificate)), nil)
+	expect(t, "an earlier removal", l.Revocations.Merge(revocation(removed.Certificate)), nil)
 	next := b.signs(without(both, a, own.Certificate.Terms()))
 	l.Store.Full.Store(true)
-	if l.Registry.StoreSigners(next[0]) == nil || l.Registry.KeyRevoked(a.delegation) {
+	if l.Signers.Store(next[0]) == nil || l.Revocations.KeyRevoked(a.delegation) {
 		t.Error("an own version takes effect although the disk is full")
 	}
 	l.Store.Full.Store(false)
@@ -87,11 +91,11 @@ func TestSignerListFollowsOnlyItsSigners(t *testing.T) {
 	for range 2 {
 		expect(t, "a version of the revoked key", offer(a.signs(without(both, b))), trust.ErrRevoked)
 		policy := statetest.Must(trust.Policy{Delegation: a.delegation, Time: time.Now(), By: "gw"}.Sign(a.mesh, a.key))
-		expect(t, "a policy of the revoked key", l.Registry.OfferPolicy(policy), trust.ErrNotSigner)
-		expect(t, "a removal by the revoked key", l.Registry.MergeRevocations(revocation(own.Certificate)), nil)
+		expect(t, "a policy of the revoked key", l.Policies.Offer(policy), trust.ErrNotSigner)
+		expect(t, "a removal by the revoked key", l.Revocations.Merge(revocation(own.Certificate)), nil)
 		wider := *own.Certificate
 		wider.Exit = true
-		got := []bool{l.Registry.Revoked(own), l.Registry.Revoked(trust.Chain{Delegation: a.delegation, Certificate: &wider}), l.Registry.Revoked(removed)}
+		got := []bool{l.Revocations.Revoked(own), l.Revocations.Revoked(trust.Chain{Delegation: a.delegation, Certificate: &wider}), l.Revocations.Revoked(removed)}
 		if !slices.Equal(got, []bool{false, true, true}) {
 			t.Errorf("the kept certificate, other terms and the earlier removal are revoked: %v", got)
 		}
@@ -104,29 +108,29 @@ func TestSignerListAfterARecovery(t *testing.T) {
 	old := currentIssuer(l.CA)
 	secret := l.CA.Recovery
 	list := listOf(old)
-	expect(t, "the first version", l.Registry.OfferSigners(old.signs(list)), nil)
+	expect(t, "the first version", l.Signers.Offer(old.signs(list)), nil)
 	epoch := l.CA.Rotate()
 	stolen := trust.Revocation{Kind: trust.RevokeEpoch, Target: trust.EpochTarget(0), KeepUntil: time.Now().Add(time.Hour), Number: 1}
-	expect(t, "the recovery", l.Registry.MergeRevocations([][]byte{epoch, statetest.Must(stolen.Sign(old.mesh, l.CA.Authority))}), nil)
+	expect(t, "the recovery", l.Revocations.Merge([][]byte{epoch, statetest.Must(stolen.Sign(old.mesh, l.CA.Authority))}), nil)
 
 	successor := list.Signers[0]
 	successor.IssuingKey = l.CA.Delegation.IssuingKey()
-	expect(t, "the handover", l.Registry.OfferSigners(old.signs(list.Merge(trust.SignerList{Signers: []trust.Signer{successor}}))), nil)
+	expect(t, "the handover", l.Signers.Offer(old.signs(list.Merge(trust.SignerList{Signers: []trust.Signer{successor}}))), nil)
 	other := newIssuer(l.CA)
-	expect(t, "the stolen key after its handover", l.Registry.OfferSigners(old.signs(listOf(other))), trust.ErrRevoked)
+	expect(t, "the stolen key after its handover", l.Signers.Offer(old.signs(listOf(other))), trust.ErrRevoked)
 
 	recovered := func(d *trust.Delegation, secret ed25519.PrivateKey) error {
 		v := trust.SignerVersion{Delegation: d, List: listOf(other), Recovery: trust.ProveRecovery(old.mesh, d, secret)}
-		return l.Registry.OfferSigners([][]byte{statetest.Must(v.Sign(old.mesh, other.key))})
+		return l.Signers.Offer([][]byte{statetest.Must(v.Sign(old.mesh, other.key))})
 	}
 	partner := *other.delegation
 	partner.Kind = trust.KindOrganisation
 	partner.Organisation = "partner"
 	expect(t, "the secret, for another organisation", recovered(statetest.Must(partner.Sign(old.mesh, l.CA.Authority)), secret), trust.ErrSignature)
 	expect(t, "the root CA key in place of the secret", recovered(other.delegation, l.CA.Authority), trust.ErrSignature)
-	l.Registry.LimitSigners(nil, true)
+	l.Pins.Limit(nil, true, l.Registry)
 	expect(t, "the secret, at a strict gateway", recovered(other.delegation, secret), trust.ErrNotSigner)
-	l.Registry.LimitSigners(nil, false)
+	l.Pins.Limit(nil, false, l.Registry)
 	expect(t, "the secret", recovered(other.delegation, secret), nil)
 }
 
@@ -138,9 +142,61 @@ func TestSignerListsAreBounded(t *testing.T) {
 		list.Signers = append(list.Signers, trust.Signer{ID: trust.SignerID{byte(n >> 8), byte(n)}, Gateway: "gw"})
 	}
 	for range 64 {
-		if l.Registry.OfferSigners(a.signs(list.Merge(listOf(a, newIssuer(l.CA))))) != nil {
+		if l.Signers.Offer(a.signs(list.Merge(listOf(a, newIssuer(l.CA))))) != nil {
 			return
 		}
 	}
 	t.Error("the registry stores more than 2 MiB for one organisation")
+}
+
+func TestRevokedOrReplacedKeyAddsNoFormerMember(t *testing.T) {
+	for name, withdraw := range map[string]func(*peerstest.Local, *statetest.Gateway){
+		"issuing key": func(l *peerstest.Local, _ *statetest.Gateway) {
+			stolen := currentIssuer(l.CA)
+			other := newIssuer(l.CA)
+			both := listOf(stolen, other)
+			expect(t, "the first version", l.Signers.Offer(stolen.signs(both)), nil)
+			expect(t, "the revocation", l.Signers.Offer(other.signs(without(both, stolen))), nil)
+		},
+		"root CA key": func(l *peerstest.Local, g *statetest.Gateway) {
+			expect(t, "the rotation", l.Revocations.Merge([][]byte{l.CA.Rotate(), l.CA.Revoke(g, time.Now().AddDate(0, 1, 5))}), nil)
+		},
+	} {
+		l := peerstest.New()
+		forged := l.CA.Gateway("gw-two", "two", "10.7.0.0/24")
+		raw := forged.Record()
+		withdraw(l, forged)
+		l.Add(raw)
+		if history := l.Registry.History(); len(history) != 0 {
+			t.Errorf("%s: the history is %+v", name, history)
+		}
+	}
+}
+
+// onRemoval is a listener that calls a function for each removed gateway.
+type onRemoval struct {
+	meshdb.Listener
+	do func()
+}
+
+func (onRemoval) RecordAccepted(*record.Record, peers.Source) {}
+func (onRemoval) SignersChanged()                             {}
+func (o onRemoval) GatewayRemoved(trust.GatewayID)            { o.do() }
+
+func TestRevokedKeyIsOnDiskAndNoLockIsHeldWhenItsGatewayIsRemoved(t *testing.T) {
+	l := peerstest.New()
+	stolen := currentIssuer(l.CA)
+	other := newIssuer(l.CA)
+	both := listOf(stolen, other)
+	var db *meshdb.DB
+	db = statetest.Must(meshdb.Open(l.Self, l.Report, nil, onRemoval{do: func() {
+		versions := statetest.Must(state.LoadList(l.Store, state.FileSignerLists))
+		l.Calls.Add(fmt.Sprint(len(versions), " on disk"))
+		db.Revocations.Restored() // takes the locks of the signer lists and of the revocations
+	}}))
+	statetest.Must(db.Registry.Offer(l.CA.Gateway("gw-two", "two").Record(), peers.FromGossip))
+	expect(t, "the first version", db.Signers.Offer(stolen.signs(both)), nil)
+	l.Calls.Want(t, "the first version")
+	expect(t, "the revocation", db.Signers.Offer(other.signs(without(both, stolen))), nil)
+	l.Calls.Want(t, "the revocation", "2 on disk")
 }

@@ -1,4 +1,4 @@
-package peers
+package trustdb
 
 import (
 	"bytes"
@@ -28,8 +28,14 @@ const maxSignerBytes = 2 << 20
 
 var errSignersFull = errors.New("the organisation has signed too many versions of its signer list")
 
-// signerLists is the part of a Registry that holds the signer list of every organisation.
-type signerLists struct {
+// SignerLists holds the signer list of every organisation. Safe for concurrent use.
+type SignerLists struct {
+	self        *state.Identity
+	report      *telemetry.Reporter
+	listener    Listener
+	revocations *Revocations
+	pins        *Pins
+
 	current atomic.Pointer[signerLog] // never nil
 	mu      sync.Mutex                // held while current is replaced and written
 }
@@ -82,26 +88,21 @@ func (l *signerLog) file() state.File {
 	return state.File{Name: state.FileSignerLists, Data: state.EncodeList(l.raws())}
 }
 
-// SignerList returns the signer list of this gateway's organisation.
-func (g *Registry) SignerList() trust.SignerList { return g.SignerListOf(g.self.Chain().Delegation) }
+// Own returns the signer list of this gateway's organisation.
+func (s *SignerLists) Own() trust.SignerList { return s.Of(s.self.Chain().Delegation) }
 
-// SignerListOf returns the signer list of the organisation of a delegation.
-func (g *Registry) SignerListOf(d *trust.Delegation) trust.SignerList {
-	return g.signerLists.current.Load().lists[d.Organisation]
+// Of returns the signer list of the organisation of a delegation.
+func (s *SignerLists) Of(d *trust.Delegation) trust.SignerList {
+	return s.current.Load().lists[d.Organisation]
 }
 
-// KeyRevoked reports whether the signer list of a delegation's organisation revokes the key of that delegation.
-func (g *Registry) KeyRevoked(d *trust.Delegation) bool {
-	return g.SignerListOf(d).KeyRevoked(d.IssuingKey())
-}
+// Versions returns the accepted versions of all organisations, in the order for Offer.
+func (s *SignerLists) Versions() [][]byte { return s.current.Load().raws() }
 
-// SignerVersions returns the accepted versions of all organisations, in the order for OfferSigners.
-func (g *Registry) SignerVersions() [][]byte { return g.signerLists.current.Load().raws() }
-
-// SignerDigests returns the digests of the signer lists for this gateway's record. A peer with other digests requests
+// Digests returns the digests of the signer lists for this gateway's record. A peer with other digests requests
 // the versions.
-func (g *Registry) SignerDigests() record.SignerDigests {
-	lists := g.signerLists.current.Load().lists
+func (s *SignerLists) Digests() record.SignerDigests {
+	lists := s.current.Load().lists
 	if len(lists) == 0 {
 		return record.SignerDigests{}
 	}
@@ -110,80 +111,80 @@ func (g *Registry) SignerDigests() record.SignerDigests {
 		b = fmt.Appendf(b, "%s %x\n", organisation, lists[organisation].Digest())
 	}
 	all := trust.Hash("signer-lists", b)
-	return record.SignerDigests{Own: g.SignerList().Digest(), All: [16]byte(all[:])}
+	return record.SignerDigests{Own: s.Own().Digest(), All: [16]byte(all[:])}
 }
 
-// OfferSigners merges the versions from a peer that this gateway may accept, and returns the first refusal. A revocation
+// Offer merges the versions from a peer that this gateway may accept, and returns the first refusal. A revocation
 // must not wait for the disk, so the versions take effect even if the write fails, and the write is then retried.
-func (g *Registry) OfferSigners(raws [][]byte) (refusal error) {
-	g.signerLists.mu.Lock()
-	before := g.signerLists.current.Load()
+func (s *SignerLists) Offer(raws [][]byte) (refusal error) {
+	s.mu.Lock()
+	before := s.current.Load()
 	log := before
 	var refused []*trust.SignerVersion
 	for _, raw := range raws {
 		if slices.ContainsFunc(log.versions, func(v *trust.SignerVersion) bool { return bytes.Equal(v.Raw, raw) }) {
 			continue
 		}
-		v, err := g.self.Root.VerifySignerVersion(raw)
+		v, err := s.self.Root.VerifySignerVersion(raw)
 		if err != nil {
 			refusal = cmp.Or(refusal, err)
-		} else if g.checkPeerVersion(log, v) != nil {
+		} else if s.checkPeerVersion(log, v) != nil {
 			refused = append(refused, v)
 		} else if log.needs(v) {
 			log = log.with(v)
 		}
 	}
 	if log != before {
-		_ = g.self.SaveOrRetry(log.file()) // The status warns until the file is written.
-		g.signerLists.current.Store(log)
+		_ = s.self.SaveOrRetry(log.file()) // The status warns until the file is written.
+		s.current.Store(log)
 	}
-	g.signerLists.mu.Unlock()
-	g.enforceSigners(before, log)
+	s.mu.Unlock()
+	s.enforce(before, log)
 
-	return cmp.Or(refusal, g.firstRefusal(log, refused))
+	return cmp.Or(refusal, s.firstRefusal(log, refused))
 }
 
 // firstRefusal checks the refused versions of an offer again, against the log after the whole offer, and returns the first
 // error that remains. A later version of the offer may have authorised the key of a refused version. Such a version is no
 // error, and is not stored: the digests then still differ, so the gateway requests the version again.
-func (g *Registry) firstRefusal(log *signerLog, refused []*trust.SignerVersion) error {
+func (s *SignerLists) firstRefusal(log *signerLog, refused []*trust.SignerVersion) error {
 	for _, v := range refused {
 		list := log.lists[v.Delegation.Organisation]
 		hasNewEntries := list.Merge(v.List).Digest() != list.Digest()
-		if err := g.checkPeerVersion(log, v); err != nil && hasNewEntries {
-			return fmt.Errorf("signer list of %s, signed by key %.16x: %w", g.organisationName(v.Delegation), v.Delegation.Key[:], err)
+		if err := s.checkPeerVersion(log, v); err != nil && hasNewEntries {
+			return fmt.Errorf("signer list of %s, signed by key %.16x: %w", s.organisationName(v.Delegation), v.Delegation.Key[:], err)
 		}
 	}
 	return nil
 }
 
-// StoreSigners merges a version that this gateway has signed. The version takes effect only if it is on disk.
-func (g *Registry) StoreSigners(raw []byte) error {
-	v, err := g.self.Root.VerifySignerVersion(raw)
+// Store merges a version that this gateway has signed. The version takes effect only if it is on disk.
+func (s *SignerLists) Store(raw []byte) error {
+	v, err := s.self.Root.VerifySignerVersion(raw)
 	if err != nil {
 		return err
 	}
-	before, after, err := g.storeSigners(v)
+	before, after, err := s.store(v)
 	if err == nil {
-		g.enforceSigners(before, after)
+		s.enforce(before, after)
 	}
 	return err
 }
 
-// storeSigners is the part of StoreSigners that holds the lock. It returns the log before and after the change.
-func (g *Registry) storeSigners(v *trust.SignerVersion) (before, after *signerLog, _ error) {
-	g.signerLists.mu.Lock()
-	defer g.signerLists.mu.Unlock()
-	before = g.signerLists.current.Load()
+// store is the part of Store that holds the lock. It returns the log before and after the change.
+func (s *SignerLists) store(v *trust.SignerVersion) (before, after *signerLog, _ error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	before = s.current.Load()
 	// This gateway has signed the version itself, so the key is trusted even if the key is not in the list.
 	if err := before.checkRoomAndKey(v, true); err != nil || !before.needs(v) {
 		return before, before, err
 	}
 	after = before.with(v)
-	if err := g.self.SaveSigned(after.file()); err != nil {
+	if err := s.self.SaveSigned(after.file()); err != nil {
 		return nil, nil, err
 	}
-	g.signerLists.current.Store(after)
+	s.current.Store(after)
 	return before, after, nil
 }
 
@@ -198,17 +199,17 @@ func (l *signerLog) checkRoomAndKey(v *trust.SignerVersion, trusted bool) error 
 }
 
 // checkPeerVersion returns an error unless this gateway accepts a version from a peer.
-func (g *Registry) checkPeerVersion(log *signerLog, v *trust.SignerVersion) error {
+func (s *SignerLists) checkPeerVersion(log *signerLog, v *trust.SignerVersion) error {
 	d := v.Delegation
 	list := log.lists[d.Organisation]
 	// With an empty certificate, Revoked checks only the delegation.
-	if !g.revocations.Revoked(trust.Chain{Delegation: d, Certificate: new(trust.Certificate)}) {
-		return log.checkRoomAndKey(v, g.trustsOutsider(list, v))
+	if !s.revocations.replicated.Revoked(trust.Chain{Delegation: d, Certificate: new(trust.Certificate)}) {
+		return log.checkRoomAndKey(v, s.trustsOutsider(list, v))
 	}
 	// The root CA has revoked the epoch of the key. The version that names the successor of the key may still be on its
 	// way, so a listed key may sign until the list has a key of a later epoch for the same signer.
 	signer, _ := list.Signer(d.IssuingKey()) // An unlisted key has no entry, and checkRoomAndKey refuses that key.
-	if slices.ContainsFunc(list.Signers, func(s trust.Signer) bool { return s.ID == signer.ID && s.Epoch > d.Epoch }) {
+	if slices.ContainsFunc(list.Signers, func(next trust.Signer) bool { return next.ID == signer.ID && next.Epoch > d.Epoch }) {
 		return trust.ErrRevoked
 	}
 	return log.checkRoomAndKey(v, false)
@@ -216,9 +217,9 @@ func (g *Registry) checkPeerVersion(log *signerLog, v *trust.SignerVersion) erro
 
 // trustsOutsider reports whether this gateway accepts a version even if the version's key is not in the signer list.
 // list is the current signer list of the version's organisation.
-func (g *Registry) trustsOutsider(list trust.SignerList, v *trust.SignerVersion) bool {
+func (s *SignerLists) trustsOutsider(list trust.SignerList, v *trust.SignerVersion) bool {
 	d := v.Delegation
-	otherOrganisation := !d.SameOrganisation(g.self.Chain().Delegation)
+	otherOrganisation := !d.SameOrganisation(s.self.Chain().Delegation)
 	noDocument := !list.HasDocument() && !v.List.HasDocument()
 	switch {
 	case otherOrganisation: // This gateway follows only the revocations of such a list, and any issuer may revoke in its organisation.
@@ -226,79 +227,99 @@ func (g *Registry) trustsOutsider(list trust.SignerList, v *trust.SignerVersion)
 	case noDocument: // Neither the list nor the version names a signer, so the version has only revocations.
 		return true
 	case v.Recovery != nil: // The recovery key has signed the version's key.
-		return g.pinsPermit(d)
+		return s.pins.permit(d)
 	case !list.HasDocument(): // The version names the first signers.
-		return d.Epoch == g.self.Root.Epoch() && g.pinsPermit(d)
+		return d.Epoch == s.self.Root.Epoch() && s.pins.permit(d)
 	}
 	// The key takes over a document that has other signers. The operator consents by naming the issuer in policySigners.
-	return g.isListed(d)
+	return s.pins.isListed(d)
 }
 
-func (g *Registry) organisationName(d *trust.Delegation) string {
-	return cmp.Or(d.Organisation, g.self.Root.Genesis.Name)
+func (s *SignerLists) organisationName(d *trust.Delegation) string {
+	return cmp.Or(d.Organisation, s.self.Root.Genesis.Name)
 }
 
-// enforceSigners acts on the versions that were accepted between the logs before and after. It writes them to the audit
-// log, stops replicating the revocations that revoked keys have signed, and removes the gateways that are newly revoked.
-func (g *Registry) enforceSigners(before, after *signerLog) {
+// enforce acts on the versions that were accepted between the logs before and after. It writes them to the audit
+// log, stops replicating the revocations that revoked keys have signed, and reports the newly revoked certificates.
+func (s *SignerLists) enforce(before, after *signerLog) {
 	if before == after {
 		return
 	}
 	log := before
 	for _, v := range after.versions[len(before.versions):] {
-		g.auditSigners(log.lists[v.Delegation.Organisation], v)
+		s.audit(log.lists[v.Delegation.Organisation], v)
 		log = log.with(v)
 	}
-	if g.revocations.Distrust(g.KeyRevoked) {
-		_ = g.saveRevocations() // The status warns until the revocations are written.
+	if s.revocations.replicated.Distrust(s.revocations.KeyRevoked) {
+		_ = s.revocations.save() // The status warns until the revocations are written.
 	}
-	for _, r := range g.book.All() {
-		organisation := r.Chain.Delegation.Organisation
-		if r.ID != g.self.ID && after.lists[organisation].Revokes(r.Chain) && !before.lists[organisation].Revokes(r.Chain) {
-			g.listener.GatewayRemoved(r.ID)
-		}
-	}
-	g.listener.SignersChanged()
+	s.listener.CertificatesRevoked(func(chain trust.Chain) bool {
+		organisation := chain.Delegation.Organisation
+		return after.lists[organisation].Revokes(chain) && !before.lists[organisation].Revokes(chain)
+	})
+	s.listener.SignersChanged()
 }
 
-// auditSigners writes to the audit log how the version v changes a signer list. before is the list without v.
-func (g *Registry) auditSigners(before trust.SignerList, v *trust.SignerVersion) {
-	organisation := g.organisationName(v.Delegation)
+// audit writes to the audit log how the version v changes a signer list. before is the list without v.
+func (s *SignerLists) audit(before trust.SignerList, v *trust.SignerVersion) {
+	organisation := s.organisationName(v.Delegation)
 	by := v.Delegation.Key[:]
 	if before.Excludes(v.Delegation.IssuingKey()) {
-		g.report.Log.Warn("document was taken over by an issuer that was no signer", "organisation", organisation)
-		g.report.Audit(telemetry.Recovered, "", "", "key %.16x has taken over the document of %s without being a signer", by, organisation)
+		s.report.Log.Warn("document was taken over by an issuer that was no signer", "organisation", organisation)
+		s.report.Audit(telemetry.Recovered, "", "", "key %.16x has taken over the document of %s without being a signer", by, organisation)
 	}
-	for _, s := range v.List.Signers {
-		if !slices.Contains(before.Signers, s) {
-			g.report.Audit(telemetry.Issuer, s.Gateway, "", "its key %.16x signs the document of %s; added by key %.16x", s.Key[:], organisation, by)
+	for _, signer := range v.List.Signers {
+		if !slices.Contains(before.Signers, signer) {
+			s.report.Audit(telemetry.Issuer, signer.Gateway, "", "its key %.16x signs the document of %s; added by key %.16x",
+				signer.Key[:], organisation, by)
 		}
 	}
 	for _, revoked := range v.List.Revoked {
 		if !before.KeyRevoked(revoked.IssuingKey) {
-			g.report.Audit(telemetry.Issuer, "", "", "issuing key %.16x of %s is revoked by key %.16x", revoked.Key[:], organisation, by)
+			s.report.Audit(telemetry.Issuer, "", "", "issuing key %.16x of %s is revoked by key %.16x", revoked.Key[:], organisation, by)
 		}
 	}
 }
 
-// loadSigners reads the versions that this gateway, or the issuer of its first certificate, has accepted.
-func (g *Registry) loadSigners() error {
-	log, err := g.readSigners()
-	g.signerLists.current.Store(log)
-	g.revocations.Distrust(g.KeyRevoked)
-	return g.self.Tolerate(state.FileSignerLists, err)
+// save stores the accepted versions.
+func (s *SignerLists) save() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	_ = s.self.SaveOrRetry(s.current.Load().file()) // The status warns until the file is written.
 }
 
-// readSigners returns the stored versions up to the first error.
-func (g *Registry) readSigners() (*signerLog, error) {
+// load reads the versions that this gateway, or the issuer of its first certificate, has accepted.
+func (s *SignerLists) load() error {
+	log, err := s.read()
+	s.current.Store(log)
+	s.revocations.replicated.Distrust(s.revocations.KeyRevoked)
+	return s.self.Tolerate(state.FileSignerLists, err)
+}
+
+// read returns the stored versions up to the first error.
+func (s *SignerLists) read() (*signerLog, error) {
 	log := new(signerLog)
-	raws, err := state.LoadList(g.self.Store, state.FileSignerLists)
+	raws, err := state.LoadList(s.self.Store, state.FileSignerLists)
 	for _, raw := range raws {
-		v, err := g.self.Root.VerifySignerVersion(raw)
+		v, err := s.self.Root.VerifySignerVersion(raw)
 		if err != nil {
 			return log, fmt.Errorf("%s: %w: %w", state.FileSignerLists, err, state.ErrCorrupt)
 		}
 		log = log.with(v)
 	}
 	return log, err
+}
+
+// MaySign reports whether this gateway accepts the ACLs that the key of a delegation signs. The signer list must not
+// exclude the key, and the pins must permit the key. There is one exception: if the organisation has a document, its
+// signer list takes the place of the issuers that strict has pinned. policySigners applies even then.
+func (s *SignerLists) MaySign(d *trust.Delegation) bool {
+	list := s.Own()
+	if list.Excludes(d.IssuingKey()) {
+		return false
+	}
+	if s.pins.permit(d) {
+		return true
+	}
+	return list.HasDocument() && !s.pins.hasPolicySigners()
 }

@@ -1,0 +1,14 @@
+package diagnose
+
+import (
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
+)
+
+// Registry is the part of peers.Registry that this package uses.
+type Registry interface {
+	peers.Reader
+	Intermittent(r *record.Record) bool
+	OnDemand(id trust.GatewayID) bool
+}

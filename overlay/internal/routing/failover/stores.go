@@ -1,0 +1,17 @@
+package failover
+
+import (
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
+)
+
+// Registry is the part of peers.Registry that this package uses.
+type Registry interface {
+	peers.Reader
+	Large() bool
+}
+
+// Revocations is the part of trustdb.Revocations that this package uses.
+type Revocations interface {
+	Against(chain trust.Chain) [][]byte
+}
