@@ -18,6 +18,15 @@ groups:
           summary: "{{ $labels.instance }} was revoked or replaced, or has left the mesh"
           description: "It forwards nothing. Stop it, or join it again with a new ticket."
 
+      # A drained gateway is under maintenance, and a former member has its own alert.
+      - alert: MeshdUnhealthy
+        expr: meshd_healthy == 0 unless meshd_drained == 1 unless meshd_member == 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} fails its health check"
+          description: "Run there: meshd health"
+
       # One alert for each failed gateway, however many others report it.
       - alert: MeshdPeerDown
         expr: |

@@ -31,6 +31,23 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'meshd_healthy{instance="gw-a"}', values: 1+0x29 0+0x30}
+      - {series: 'meshd_healthy{instance="gw-drained"}', values: 0+0x60}
+      - {series: 'meshd_drained{instance="gw-drained"}', values: 1+0x60}
+      - {series: 'meshd_healthy{instance="gw-revoked"}', values: 0+0x60}
+      - {series: 'meshd_member{instance="gw-revoked"}', values: 0+0x60}
+    alert_rule_test:
+      - {alertname: MeshdUnhealthy, eval_time: 29m}
+      - alertname: MeshdUnhealthy
+        eval_time: 55m
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: gw-a}
+            exp_annotations:
+              summary: "gw-a fails its health check"
+              description: "Run there: meshd health"
+
+  - interval: 1m
+    input_series:
       - {series: 'meshd_peer_up{instance="gw-a",peer="gw-b",peer_site="b"}', values: 1+0x29 0+0x30}
       - {series: 'meshd_peer_up{instance="gw-c",peer="gw-b",peer_site="b"}', values: 1+0x29 0+0x30}
       - {series: 'meshd_peer_up{instance="gw-a",peer="job-1"}', values: 0+0x29 0+0x30}

@@ -1,6 +1,10 @@
 package core
 
-import "github.com/planetmesh/planetmesh/internal/diagnostics/finding"
+import (
+	"net/netip"
+
+	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
+)
 
 // Finding is something that is wrong with a gateway or its surroundings, with its fix. JSON-stable.
 type Finding struct {
@@ -17,6 +21,8 @@ type Finding struct {
 	Command string `json:"command,omitempty"`
 	// Host is where to run Command: the name of a gateway or the address of a host; missing for this gateway.
 	Host string `json:"host,omitempty"`
+	// Prefix is the announced prefix of a finding of the check "lan".
+	Prefix netip.Prefix `json:"prefix,omitzero"`
 }
 
 // String returns the finding as a line of Status.Warnings.

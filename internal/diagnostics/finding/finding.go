@@ -3,6 +3,7 @@
 package finding
 
 import (
+	"net/netip"
 	"slices"
 	"strings"
 
@@ -11,12 +12,13 @@ import (
 
 // Finding is one result of a check. The public type overlay.Finding has the same fields, and documents them in full.
 type Finding struct {
-	Check   string // the stable name of the check, such as "forwarding"
-	Note    bool   // the finding is worth knowing, but is not known to break anything; otherwise it is a warning
-	Cause   string // one line for people
-	Fix     string // what to do; empty if Cause or Command says it
-	Command string // a shell command that fixes the problem; may be empty
-	Host    string // where to run Command; empty for this gateway
+	Check   string       // the stable name of the check, such as "forwarding"
+	Note    bool         // the finding is worth knowing, but is not known to break anything; otherwise it is a warning
+	Cause   string       // one line for people
+	Fix     string       // what to do; empty if Cause or Command says it
+	Command string       // a shell command that fixes the problem; may be empty
+	Host    string       // where to run Command; empty for this gateway
+	Prefix  netip.Prefix // the announced prefix of a finding of the check "lan"
 }
 
 // String returns one line with the cause and, if there is one, the command or else the fix.

@@ -84,7 +84,7 @@ fail meanwhile, it becomes active again.`,
 
 func printActiveGateways(w io.Writer, s ctl.Status) {
 	for _, r := range s.Self.Routes {
-		fmt.Fprintf(w, "%s carries %v\n", printable(activeGateway(s, r.Prefix)), r.Prefix)
+		fmt.Fprintf(w, "%s carries %v\n", printable(s.ActiveGateway(r.Prefix)), r.Prefix)
 	}
 }
 

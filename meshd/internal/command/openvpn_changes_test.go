@@ -1,34 +1,15 @@
 package command
 
 import (
-	"fmt"
 	"net/netip"
 	"os"
-	"strings"
 	"testing"
 	"testing/fstest"
 
 	"github.com/planetmesh/planetmesh/meshd/internal/attach"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
-	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
 	"github.com/planetmesh/planetmesh/overlay/core"
 )
-
-func TestHealthFailsWhileAServerInPlaceIsDown(t *testing.T) {
-	lan := netip.MustParsePrefix("192.168.1.0/24")
-	for _, inPlace := range []bool{true, false} {
-		var s ctl.Status
-		s.Self.Gateway = "gw-a"
-		s.Routes = []core.RouteStatus{{Prefix: lan, Local: true, Carrier: "gw-a"}}
-		s.Attachments = []attach.Status{{Name: "vpn", Mode: attach.ModeServer, State: attach.StateDown, InPlace: inPlace}}
-		if line, err := health(s, nil); (err != nil) != inPlace || !strings.Contains(fmt.Sprint(line, err), "server vpn is down") {
-			t.Errorf("in place %v: health says %q, %v", inPlace, line, err)
-		}
-		if _, err := health(s, []netip.Prefix{lan}); err != nil {
-			t.Errorf("in place %v: health --prefix causes a failover: %v", inPlace, err)
-		}
-	}
-}
 
 func TestPreviewNamesForwardingAndMissingGrants(t *testing.T) {
 	pool := []netip.Prefix{netip.MustParsePrefix("10.8.0.0/24")}

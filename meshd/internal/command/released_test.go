@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/planetmesh/planetmesh/internal/cli/clitest"
+	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
 	"github.com/planetmesh/planetmesh/meshd/internal/doctor"
 )
 
@@ -18,7 +19,7 @@ func TestReleasedCommandsAndFlagsStay(t *testing.T) {
 // The other commands print the answers of the control socket, which package ctl checks.
 func TestReleasedJSONFieldsStay(t *testing.T) {
 	clitest.ReleasedJSON(t, "testdata/released-json.txt",
-		bugreportResult{}, signingRequest{}, checkResult{}, addedGrants{}, healthResult{}, issuerList{}, identityKey{}, organisations{},
+		bugreportResult{}, signingRequest{}, checkResult{}, addedGrants{}, ctl.Health{}, issuerList{}, identityKey{}, organisations{},
 		planetSummary{}, testedFlows{}, versions{}, attachedRouters{}, plainPeers{}, doctor.Report{},
 	)
 }

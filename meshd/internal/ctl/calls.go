@@ -74,7 +74,7 @@ type wireRequest interface {
 
 // wireFormat finds these implementations by a type assertion, which would silently miss a wrong method. This line makes
 // the compiler check the methods.
-var _ = []wireRequest{new(Name), new(StatusRequest), new(AuditRequest), new(PeerKeyRequest), new(RouteSetRequest)}
+var _ = []wireRequest{new(Name), new(StatusRequest), new(HealthRequest), new(AuditRequest), new(PeerKeyRequest), new(RouteSetRequest)}
 
 // wireFormat returns the format of the request to which in points.
 func wireFormat(in any) wireRequest {

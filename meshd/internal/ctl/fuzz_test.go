@@ -26,7 +26,7 @@ func FuzzRequestsAreAnsweredInJSON(f *testing.F) {
 	f.Add("POST", "/v1/grants", `{"gateway":"gw-20","site":"9","prefixes":[""]}`)
 	s := &Server{Mesh: newFakeMesh(f), RouteSets: new(fakeKeeper), Overview: noPeers{}}
 	handler := s.handler(f.Context(), []route{ // those that the fakes can answer
-		GetAbout, GetStatus, GetRoutes, GetFindings, GetMatrix, MatrixHosts, SendPing, CreateTicket, AddGrant,
+		GetAbout, GetStatus, GetHealth, GetRoutes, GetFindings, GetMatrix, MatrixHosts, SendPing, CreateTicket, AddGrant,
 		ListRouteSets, GetRouteSet, PutRouteSet, DeleteRouteSet,
 	})
 	f.Fuzz(func(t *testing.T, method, path, body string) {

@@ -6,6 +6,7 @@ package ctl
 var (
 	GetAbout  = newCall("GET /v1/about", (*Server).about)
 	GetStatus = newCall("GET /v1/status", (*Server).getStatus)
+	GetHealth = newCall("GET /v1/health", (*Server).health)
 	GetRoutes = newCall("GET /v1/routes", (*Server).routes)
 	GetNames  = newCall("GET /v1/names", (*Server).names)
 	Reload    = newCall("POST /v1/reload", (*Server).reload)
@@ -67,7 +68,7 @@ var (
 
 // calls are the routes that the server serves, besides routeEvents.
 var calls = []route{
-	GetAbout, GetStatus, GetRoutes, GetNames, Reload, Drain, Undrain,
+	GetAbout, GetStatus, GetHealth, GetRoutes, GetNames, Reload, Drain, Undrain,
 	GetMatrix, MatrixHosts, SendPing, Diagnose, GetFindings, Impair, Measure,
 	ListRouteSets, GetRouteSet, PutRouteSet, DeleteRouteSet, ListPeerKeys, ReplacePeerKey,
 	ListTickets, CreateTicket, CancelTicket, ListGrants, AddGrant, ReleaseGrant, PlanRemoval, RemoveMember,

@@ -12,18 +12,16 @@ import (
 // startMonitoring serves the metrics and the status page, if they are configured, from the status of the control socket.
 func (d *Daemon) startMonitoring(g *gateway, control *ctl.Server) (*monitor.Server, error) {
 	return monitor.Start(monitor.Config{
-		Listen: d.cfg.Initial.Metrics, Device: d.cfg.Initial.Device, Mesh: g.mesh, Source: monitored{g, control},
+		Listen: d.cfg.Initial.Metrics, Device: d.cfg.Initial.Device, Mesh: g.mesh, Source: monitored{control, g},
 		Software: d.cfg.Software, Log: d.log,
 	})
 }
 
 // monitored implements metrics.Source.
 type monitored struct {
+	*ctl.Server
 	gateway *gateway
-	control *ctl.Server
 }
-
-func (m monitored) Status() ctl.Status { return m.control.Status() }
 
 // Limits adds the limits of meshd to those of the mesh.
 func (m monitored) Limits() []core.Limit {

@@ -1,13 +1,15 @@
 // Package metrics exports the status of a gateway to Prometheus. docs/monitoring.md lists the metrics; their names and
 // labels are stable.
 //
-// It keeps no state: each scrape converts one status, and sends nothing to other gateways.
+// It keeps no state: each scrape converts one status. It sends nothing to other gateways, unless the exit gateway in use
+// has warnings, on which the health depends.
 //
 // Each add method of the type families exports one part of the status. gauge and counter declare a metric with its help
 // text, and set adds a sample. An intermittent member is a peer that is expected to be down at times, such as a laptop.
 package metrics
 
 import (
+	"context"
 	"maps"
 	"net/http"
 	"slices"
@@ -26,7 +28,7 @@ import (
 
 // Source is the gateway. Its methods must be safe for concurrent use.
 type Source interface {
-	Status() ctl.Status
+	StatusForHealth(context.Context) ctl.Status
 	Limits() []core.Limit
 }
 
@@ -39,7 +41,7 @@ func Handler(source Source, software string) http.Handler {
 	process.MustRegister(collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}), collectors.NewGoCollector())
 	gather := func() ([]*dto.MetricFamily, error) {
 		var fs families
-		s := source.Status()
+		s := source.StatusForHealth(context.Background()) // a Gatherer has no context, and the source limits its wait
 		fs.addSelf(s, software)
 		fs.addPeers(s)
 		fs.addRoutes(s)
@@ -60,6 +62,7 @@ func (fs *families) addSelf(s ctl.Status, software string) {
 		"mesh", s.Mesh.Name, "gateway", self.Gateway, "site", self.Site, "organisation", self.Organisation,
 		"software", software, "datapath", string(self.Datapath), "nat", string(self.NAT))...)
 	fs.gauge("member", "0 if this gateway was revoked or replaced, or has left the mesh; otherwise 1.").set(oneIf(self.Excluded == ""))
+	fs.gauge("healthy", "1 while meshd health succeeds.").set(oneIf(s.Health(nil).Healthy))
 	fs.gauge("drained", "1 while this gateway is drained.").set(oneIf(self.Drained))
 	// A finding is a warning unless it is marked as a note. Check names the kind of problem.
 	byCheck := make(map[string]uint64)

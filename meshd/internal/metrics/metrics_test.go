@@ -1,6 +1,7 @@
 package metrics
 
 import (
+	"context"
 	"fmt"
 	"net/http"
 	"net/http/httptest"
@@ -21,7 +22,7 @@ import (
 
 type fixed struct{ status ctl.Status }
 
-func (f fixed) Status() ctl.Status { return f.status }
+func (f fixed) StatusForHealth(context.Context) ctl.Status { return f.status }
 func (fixed) Limits() []core.Limit {
 	return []core.Limit{{Name: "acl_rules", Used: 3, Max: 2000}}
 }

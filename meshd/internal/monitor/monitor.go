@@ -72,7 +72,7 @@ func Start(cfg Config) (*Server, error) {
 		stop()
 		return nil, fmt.Errorf("%w: %w", ErrListen, err)
 	}
-	page := statuspage.New(cfg.Mesh, func() ctl.Status { return cfg.Source.Status().WithPeerFindings(ctx, cfg.Mesh) })
+	page := statuspage.New(cfg.Mesh, func() ctl.Status { return cfg.Source.StatusForHealth(ctx).WithPeerFindings(ctx, cfg.Mesh) })
 	mux := http.NewServeMux()
 	mux.Handle("GET /metrics", metrics.Handler(cfg.Source, cfg.Software))
 	mux.Handle("GET /", page)

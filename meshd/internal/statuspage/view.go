@@ -26,6 +26,7 @@ type view struct {
 	Refresh  int64              `json:"refreshMillis"`
 	Mesh     string             `json:"mesh"`
 	Self     core.SelfStatus    `json:"self"`
+	Health   ctl.Health         `json:"health"`
 	Counts   counts             `json:"counts"`
 	Warnings []string           `json:"warnings,omitempty"`
 	Services []services.Service `json:"services,omitempty"`
@@ -87,7 +88,7 @@ func (p *Page) view(text, peerID string) view {
 	f := newFilter(text)
 	v := view{
 		Time: s.Time, Refresh: refreshInterval(len(s.Peers)).Milliseconds(), Mesh: s.Mesh.Name, Self: s.Self,
-		Counts: count(s), Warnings: s.Warnings,
+		Health: s.Health(nil), Counts: count(s), Warnings: s.Warnings,
 		Conflicts: s.Conflicts, Refused: s.Refused[:min(len(s.Refused), maxRoutes)], Attachments: s.Attachments,
 		Services: services.Of(s.Status),
 		History:  p.history.samples(peerID),

@@ -106,9 +106,9 @@ const longestLabel = (gateways, most) => Math.min(most, Math.max(...gateways.map
 // Summary
 
 function renderSummary() {
-  const {mesh, self, counts, conflicts = [], refused = [], attachments = []} = state.view;
+  const {mesh, self, health: verdict, counts, conflicts = [], refused = [], attachments = []} = state.view;
   const warnings = [
-    ...self.excluded ? [`this gateway was ${self.excluded} and is no longer a member of the mesh`] : [],
+    ...verdict.healthy ? [] : [`not healthy: ${verdict.reason}`],
     ...state.view.warnings ?? [],
     ...conflicts.map(c => `route conflict for ${c.prefix}: ${c.winner} is used instead of ${c.loser}: ${c.reason}`),
     ...refused.map(r => `route ${r.prefix} of ${r.gateway} is not installed: ${r.reason}`),
@@ -117,6 +117,7 @@ function renderSummary() {
   const gateways = members().filter(g => g.state === 'up');
   const pathsDown = gateways.flatMap((a, i) => gateways.slice(i + 1).filter(b => pathBetween(a, b).kind === 'down')).length;
   const [kind, health] = self.excluded ? ['down', `This gateway was ${self.excluded}`]
+    : !verdict.healthy ? ['down', self.drained ? 'This gateway is drained' : 'This gateway is not healthy']
     : down ? ['down', `${down} of ${plural(counts.peers, 'peer')} down`]
     : routersDown ? ['down', `${plural(routersDown, 'attached router')} down`]
     : pathsDown ? ['warn', `All peers up, ${plural(pathsDown, 'path')} between them down`]

@@ -207,7 +207,8 @@ func (l *LANs) warnings(facts hostnet.Facts) (found []finding.Finding) {
 		f := finding.Finding{
 			Cause: fmt.Sprintf("%v is not reached from here: %s; if this site has other gateways, they are preferred until the LAN is back",
 				p, s.problem),
-			Fix: "check the interface, its address and its cable",
+			Fix:    "check the interface, its address and its cable",
+			Prefix: p,
 		}
 		switch i, ok := facts.Interface(s.links); {
 		case ok && !i.Up:
