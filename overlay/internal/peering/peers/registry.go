@@ -1,6 +1,7 @@
 // Package peers holds what this gateway knows about the other members. Registry has their verified records. Table has the
 // state of each peer in this run: whether the peer answers probes, on which path, with which key.
 // Package meshdb joins a Registry to the revocations and the ACL, and has the lock order.
+//
 // A book is a record.Book, which keeps the newest valid record of each member.
 package peers
 
