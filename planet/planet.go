@@ -4,7 +4,6 @@
 //
 // Terms:
 //   - A Link is the impairment of one direction between two sites. A Change replaces a Link at a time in the trace.
-//   - A gateway is a machine that connects a site to the mesh. A site may have several gateways.
 //   - Record makes a Planet from Surveys. In a Survey, the gateways probe each other for at most one Window of 10 s.
 //     A Series has the round-trip times from one gateway to another in one Survey.
 package planet

@@ -3,10 +3,6 @@
 // Package enforcer applies a Planet to the pods of one machine, for the node agent and for the local back end, which runs
 // pods without Kubernetes.
 //
-// A Planet is the Kubernetes resource that describes an emulated WAN. Its spec has sites, the links between the sites, and
-// a timeline of changes. Its status assigns each pod to a site (the pod's Location), and has a revision that counts the
-// changes of the spec, the pods and the Services. A bottleneck is an access link that all pods of a site share.
-//
 // Each local pod gets a shaper (package podshaper), which delays and drops the packets that the pod receives. The shaper
 // has a rule for the traffic from each other pod. Between nodes, the real path already has a delay. The Enforcer measures
 // that delay and adds only the rest. In the delay mode Add, it adds the whole delay of the link instead.

@@ -2,18 +2,8 @@
 // It needs no Kubernetes library, so kubeinit, kubectl-planet and planet-agent all use it.
 // docs/reference/planet-resource.md describes the resource.
 //
-// A Planet emulates a wide-area network between pods. Each pod belongs to a site, such as a city, and each pair of sites
-// has a link with a delay, a loss and a rate. The user writes the Spec. The controller assigns the pods to sites in the
-// Status. An agent on each node then delays and drops the packets of that node's pods. The terms are:
-//
-//	planet file  the file format for sites and links (package planet), which gateways use too
-//	timeline     the changes of the network over time; time 0 is Status.StartTime
-//	step         a time on the timeline at which the network changes
-//	in effect    a pod is in effect once the agents apply the Planet to the pod's traffic
-//	real path    the cluster's own network between two nodes, which has a delay of its own
-//	target       the round-trip time that the Planet specifies for two sites
-//	probe        a packet that measures the round-trip time between two pods
-//	run          one execution of an experiment, with new pods and a new Planet
+// The user writes the Spec, and the controller assigns the pods to sites in the Status. Time 0 of the timeline is
+// Status.StartTime. A step is a time on the timeline at which the network changes.
 package planetapi
 
 import (

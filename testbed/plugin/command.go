@@ -1,19 +1,7 @@
 // Package plugin has the commands of planet, which is also the plug-in kubectl-planet. The program runs a user's
-// distributed program in pods on an emulated wide-area network, and collects the results. The terms are:
+// distributed program in pods on an emulated wide-area network, and collects the results.
 //
-//	Planet             the emulated network: sites, and links with delay and loss (package planetapi)
-//	in effect          a pod is in effect once the Planet applies to the pod's traffic
-//	experiment         a file with a Planet, Kubernetes workloads, parameters and timed events (package manifest)
-//	run                one execution of an experiment, with one value for each parameter (package runner)
-//	back end           what runs the pods: a Kubernetes cluster, or Linux namespaces on this machine ("local")
-//	isolated process   the second instance of this program, in namespaces of its own, that runs the local back end
-//	results directory  the records of an experiment's runs; a later command resumes there with the missing runs
-//	archive            a tar.gz file with an experiment and its results, which its author can pass on
-//	replay             a repetition of an archive's experiment, whose results are compared with the archive's results
-//	project            the user's directory with the programs and files for the pods
-//	snapshot           the project's files as they were at the first run; all runs use them, and the archive has them
-//	base image         an image of a registry on which the pods run the project, in place of this machine's programs
-//	caution            a warning that casts doubt on the results, and therefore also appears in the report
+// The isolated process is the second instance of this program, in namespaces of its own, that runs the local back end.
 package plugin
 
 import (

@@ -18,9 +18,6 @@ import (
 	"github.com/planetmesh/planetmesh/testbed/plugin/verify"
 )
 
-// The test bed is the part that a cluster needs once for all experiments: the resource Planet, its controller, and an
-// agent on each node that delays and drops the packets of pods.
-
 // openSystem returns a client for the namespace of the agents.
 func (c *connection) openSystem(cmd *cobra.Command) (*kubectl.Client, io.Writer, error) {
 	if c.options.Namespace != "" && c.options.Namespace != planetapi.Namespace {

@@ -13,9 +13,8 @@
 //
 // Terms:
 //   - A peer is another pod whose packets are shaped. A remote peer is in another emulated site.
+//     Only the packets from and to remote peers and Services pass a Bottleneck.
 //   - A backend is the pod that answers at the address of a Kubernetes Service.
-//   - A Bottleneck is the access link of a site. Only the packets from and to remote peers and Services pass it.
-//   - A probe is a small UDP packet with which package sidecar measures the RTT between two pods of an experiment.
 //   - A GSO packet is a large packet that stands for several segments on a wire. It "stays whole" if the kernel queues it
 //     without splitting it into those segments.
 package podshaper

@@ -1,7 +1,4 @@
 // Package project makes and reads the snapshot of a project directory, which is a tar archive.
-//
-// A project is the directory with the code and data of a user's experiment. kubectl planet packs the directory, and the
-// snapshot is unpacked for the experiment's pods.
 package project
 
 import (

@@ -3,12 +3,9 @@
 // workloads of examples/experiments. It needs no privileges and no access to the Kubernetes API. kubectl-planet adds it to pods.
 //
 // Terms:
-//   - A run is one execution of an experiment. The runner, kubectl planet run, controls the run from outside the pods.
-//   - The sidecar is the extra container of each pod. A supervisor is the first process of each of the user's containers.
-//   - The timeline is the experiment's schedule of events. An Order is an event for one pod: kill, restart, pause or start.
+//   - An Order is an event for one pod: kill, restart, pause or start.
 //   - A Control is the runner's message to a pod. It has the orders, the releases of barriers, and the end of the run.
-//   - A barrier is a named point at which the programs of several pods wait until the runner releases them together.
-//   - The journal is a file in which the pod's processes report events to the runner, each as an Entry.
+//   - An Entry is a line of the journal.
 //   - The type volumes locates the directories that the containers of a pod share. Its methods read and write their files.
 package sidecar
 

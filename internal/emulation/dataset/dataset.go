@@ -7,8 +7,6 @@
 //
 // Terms:
 //
-//	planet       a description of the links between sites over time, for a WAN emulator (package planet)
-//	change       an entry of a planet, which sets the link between two sites from a given time on
 //	location     a source or destination in the measurements; the locations that are selected become sites
 //	sample       one measured one-way delay from a location to another
 //	loop         a sample from a location to itself

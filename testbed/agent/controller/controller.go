@@ -1,13 +1,8 @@
 // Package controller validates Planets, assigns pods to locations, and tells pods and users what is in effect.
 // It keeps no state of its own: the status of a Planet is both its output and the input of the agents.
 //
-// Terms:
-//   - A Planet is a Kubernetes resource that specifies an emulated network: sites, and the links between them over time.
-//     That schedule is the Planet's timeline.
-//   - A pod's location is the site of the Planet that the pod is assigned to.
-//   - An agent runs on each node and shapes the traffic of the node's pods. It reports to the controller in a Lease.
-//   - A pod is in effect once the agents shape its traffic. The controller then gives the pod the annotation and the
-//     readiness condition planetapi.InEffect, for which the pod can wait.
+// An agent reports to the controller in a Lease. Once a pod is in effect, the controller gives it the annotation and the
+// readiness condition planetapi.InEffect, for which the pod can wait.
 package controller
 
 import (

@@ -1,8 +1,7 @@
 // Package nodeagent enforces the Planets of a cluster for the pods of one node, and reports to the controller.
 //
-// A Planet is a Kubernetes resource that specifies an emulated network between sites, and its changes over time (the
-// timeline). The controller assigns pods to the sites, and lists them in the Planet's status. For each Planet, an enforcer
-// shapes the traffic of this node's pods accordingly. The agent reports the results in an annotation of a Lease.
+// For each Planet, an enforcer shapes the traffic of this node's pods as the Planet's status says.
+// The agent reports the results in an annotation of a Lease.
 package nodeagent
 
 import (

@@ -1,17 +1,13 @@
 // Package backend is the interface between the runner and what runs the pods of an experiment. Package cluster
 // implements the interface with Kubernetes, package local with Linux namespaces, and backendtest has the contract test.
 //
-// An experiment runs a user's pods on an emulated wide-area network, the Planet. A run is one execution of the experiment,
-// and the runner is the code that conducts the runs. The runner calls Agent and Describe once. For each run, it then
+// The runner calls Agent and Describe once. For each run, it then
 //
 //  1. calls Prepare, and creates the objects with the Create methods of the Run,
 //  2. gives all pods the names and addresses of their peers with SetPeers, after which the user's programs can start,
-//  3. starts the timeline, that is, the Planet's schedule of link changes and partitions, with SetTimeline,
+//  3. starts the timeline with SetTimeline,
 //  4. collects the logs and the samples through Files, and
 //  5. deletes the objects with Clean.
-//
-// planet-agent is the test bed's helper program. The runner adds it to the pods as a sidecar container, which measures
-// RTTs with probes and streams the pod's files.
 package backend
 
 import (

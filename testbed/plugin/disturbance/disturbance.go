@@ -1,6 +1,6 @@
 // Package disturbance measures, for each second of a run, how much the machines distorted what the workload experienced.
-// A run is one execution of an experiment on an emulated network. An overloaded machine adds delays that the experiment
-// did not ask for: a container waits for a CPU, or the emulator releases a delayed packet later than planned.
+// An overloaded machine adds delays that the experiment did not ask for: a container waits for a CPU, or the emulator
+// releases a delayed packet later than planned.
 //
 // A Meter collects observations, and gives each second a level from 0 to 1. A Report lists the seconds above Threshold,
 // and sums them up as a Share of the run. For example, 4 seconds at level 0.5 in a run of 10 seconds give a Share of 0.2.

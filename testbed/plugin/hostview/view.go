@@ -1,13 +1,12 @@
 // Package hostview finds the programs of this machine that a project runs, and what a pod must see to run the same programs.
 //
-// A project is a user's directory with the files of an experiment, such as node.py. Its commands also need programs outside
-// that directory, such as ~/.pyenv/shims/python3. A local pod therefore gets a copy of the project's directory, made from
+// The commands of a project also need programs outside its directory, such as ~/.pyenv/shims/python3.
+// A local pod therefore gets a copy of the project's directory, made from
 // a snapshot, and a read-only part of this machine: the View. The View has the directories of the system, such as /usr,
 // and the installations of the user's own programs. It never has a whole home directory, which may hold secrets.
 //
 // A Builder collects the View. The Builder also lists the paths on which the results depend. With their digests, those
-// paths form a Record. Later runs are compared with the Record, and so is a replay, which repeats the experiment from the
-// archive of its results. ShowProgram and Show only make a path visible.
+// paths form a Record. Later runs and replays are compared with the Record. ShowProgram and Show only make a path visible.
 // The methods whose names begin with Add also list the path for the Record.
 package hostview
 

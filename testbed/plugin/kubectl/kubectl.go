@@ -1,8 +1,5 @@
 // Package kubectl reaches a cluster through the user's kubectl, which knows the kubeconfig and its ways to log in.
 // Each call of a Client starts one kubectl process.
-//
-// The package serves the test bed, which runs experiments on an emulated network between pods. A Planet is the custom
-// resource that describes such a network, and planet-agent is the program that emulates the network on each node.
 package kubectl
 
 import (

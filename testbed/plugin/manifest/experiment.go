@@ -5,19 +5,7 @@
 // The runner and the back ends then adapt the Run with methods such as Instrument, Pin and PreferConstraints.
 // docs/reference/experiments.md describes the format.
 //
-// Terms:
-//   - Planet: the Kubernetes resource that describes an emulated network, with sites and the links between them.
-//     The Planet's controller gives each selected pod a site. The location label of a pod names that site.
-//   - planet file: a separate file with sites and links (spec.planetFile), which Render merges into the Planet.
-//   - workload: an object that has pods: a Pod, Job, StatefulSet or Deployment.
-//   - timeline: the clock of a run. An event acts at a time of the timeline; it kills a pod, for example.
-//   - barrier: a point at which programs wait until enough pods have arrived.
-//   - reference: a placeholder in a value, such as $(params.count), which Render replaces.
-//   - criterion: a condition for a valid run. An experiment can waive criteria in spec.accept.
-//   - sidecar: a container that Render adds to each pod. It runs the program planet-agent, and records the pod.
-//   - supervisor: a planet-agent process that starts the command of a user's container, and carries out events on it.
-//   - back end: where the pods run. That is a cluster or, with the local back end, the user's machine.
-//   - archive: the packed results of an experiment. A replay runs the experiment of an archive again.
+// A reference is a placeholder in a value, such as $(params.count), which Render replaces.
 //
 // The functions that read YAML do not return errors. They report each fault to a yamldoc.Reader, under the path of
 // its field, and go on. A "reader" is a yamldoc.Read: a function that reads the node of one field.

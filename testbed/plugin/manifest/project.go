@@ -15,8 +15,8 @@ import (
 	"github.com/planetmesh/planetmesh/testbed/sidecar"
 )
 
-// A project is a directory with the user's files. A container with "image: $(planet.project)" runs on a copy of those
-// files, so the user need not build an image. There are two ways:
+// A container with "image: $(planet.project)" runs on a copy of the project's files, so the user need not build an image.
+// There are two ways:
 //   - With a base image (spec.project.image), the container runs that image, and an init container unpacks the copy.
 //   - Without a base image, the container runs the programs of the user's machine. Only the local back end can do that.
 

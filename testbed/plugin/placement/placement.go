@@ -1,6 +1,6 @@
 // Package placement puts the pods of a run on nodes whose real RTTs fit the Planet's targets.
 //
-// A Planet is an emulated network of sites, with a target RTT between each two sites. The emulation can only add delay.
+// The emulation can only add delay.
 // Two pods with a target of 5 ms must therefore not run on nodes that are 40 ms apart. The Planet's controller publishes
 // groups of nodes that are close together, and the real RTTs between the groups. This package chooses a group for each site.
 // The pods of one site that may use the same groups are called a demand, and each demand gets one group.

@@ -1,6 +1,6 @@
 // Package quota computes the resources that the objects of a run need, and refuses a run that exceeds a ResourceQuota.
 //
-// A run is one execution of an experiment, and needs all its pods at the same time. The API server would create only the
+// A run needs all its pods at the same time. The API server would create only the
 // pods that fit the quota, and the run would wait for the other pods until its timeout.
 // The objects are passed as Kubernetes Lists in JSON.
 package quota

@@ -1,17 +1,8 @@
 // Package results holds what an experiment has produced: its directory, from which it resumes, the statistics, the
 // reports, and the archive, from which it is repeated. docs/reference/experiments.md lists the files.
 //
-// Terms:
-//   - combination: one value for each parameter of the experiment. A run is one repetition of one combination.
-//   - Planet: the emulated network of a run. An agent on each node applies its delays and losses.
-//   - timeline: the clock of a run. The window is the part of the timeline from the end of the warm-up to the end of the run.
-//   - sample: one value of a named metric. A pod writes it to a file, or the pod's sidecar scrapes it from an endpoint.
-//   - timings: the two metrics that the runner itself measures, Seconds and ReadySeconds.
-//   - criterion: a condition for a valid run. The experiment can waive criteria in spec.accept.
-//   - rejected: a failed run is rejected, and since v1alpha2 so is an invalid run. All other runs count towards the results.
-//   - disturbance: the seconds of a run in which the machines delayed programs or packets.
-//   - replay: a new execution of the experiment in an archive, whose results are compared with the archive's.
-//   - v1alpha1 to v1alpha4: the versions of the experiment file. A file keeps the rules of its version.
+// The window is the part of the timeline from the end of the warm-up to the end of the run.
+// The timings are the two metrics that the runner itself measures, Seconds and ReadySeconds.
 package results
 
 import (

@@ -1,7 +1,7 @@
 // Package rtt compares the round-trip times between pods with the targets of their Planet.
 //
-// A Planet is an emulated network of sites and links. Each pod is in one site, its location, and sends echo probes to the
-// other pods. The timeline of a Planet consists of steps, between which links change. Compare groups the probes by their
+// Each pod sends echo probes to the other pods.
+// The timeline of a Planet consists of steps, between which links change. Compare groups the probes by their
 // pair of pods and by the setting that the pair's link had in the probe's step, and gives each group a verdict.
 // docs/reference/experiments.md lists the tolerances.
 package rtt

@@ -5,20 +5,8 @@
 // the timeline. Each pod is a member, whose stream sends orders to the pod's sidecar and receives the pod's logs,
 // samples and journal. When the loop has ended, watcher.collect saves the remaining files and completes the run's record.
 //
-// Terms:
-//   - back end: where the pods run, on a cluster or on this machine.
-//   - run: one repetition of one combination of the parameters' values. A replay repeats the runs of an archive.
-//   - Planet: the emulated network of a run. An agent on each node applies it. Pods send probes to each other to check it.
-//   - timeline: the clock of a run. An event, such as a kill or a partition, yields steps at times of the timeline.
-//   - barrier: a point at which programs wait until enough pods have arrived.
-//   - sidecar: a container in each pod that runs the program planet-agent, and talks to the runner.
-//   - supervisor: the parent process of a user's program. It carries out orders: kill, restart, pause or start at a time.
-//   - journal: a pod's log of what has happened to its programs, such as orders, exits, barriers and waits for a CPU.
-//   - sample: a value of a named metric, which a program writes or the sidecar scrapes.
-//   - finding: an observation that the run misses a criterion of validity. The run is then invalid, unless the experiment
-//     waives that criterion. A note is an observation that leaves the run valid.
-//   - Judged: true for experiment files since version v1alpha2. Their timeline waits for the pods, and invalid runs do not count.
-//   - Up: the mode that only starts the pods and measures nothing. The user fires the events by hand.
+// A finding is an observation that the run misses a criterion. A note is an observation that leaves the run valid.
+// Up is the mode that only starts the pods and measures nothing. The user fires the events by hand.
 package runner
 
 import (

@@ -6,8 +6,7 @@
 // For example, the event {at: 30s, action: kill, pods: server, count: 1, for: 10s} yields a step that kills one random
 // server pod at 30 s. That step queues a second step, which starts the pod again at 40 s.
 //
-// A barrier is a point at which programs wait until enough pods have arrived. Programs can use the same barrier
-// repeatedly, in numbered rounds. A sample is a value of a named metric that a pod has written. Both can trigger an event.
+// A barrier or a sample can trigger an event. Programs can use the same barrier repeatedly, in numbered rounds.
 package timeline
 
 import (

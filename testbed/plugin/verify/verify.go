@@ -1,8 +1,7 @@
 // Package verify shows that an installation of the test bed delays packets, or names the likely reason why it does not.
 //
-// The test bed consists of a controller, and of an agent on each node. The agents delay the packets between pods as a
-// Planet says, which is a Kubernetes resource with sites and links. The self-test creates a Planet with two sites and a pod
-// in each site. It then measures the RTT between the pods, both directly and through a Service.
+// The self-test creates a Planet with two sites and a pod in each site.
+// It then measures the RTT between the pods, both directly and through a Service.
 package verify
 
 import (

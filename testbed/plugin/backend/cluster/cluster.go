@@ -1,8 +1,6 @@
 // Package cluster is the back end that runs experiments in a namespace of a Kubernetes cluster, through kubectl.
 //
-// A run is one execution of an experiment. Its objects are the user's workloads and a Planet, which assigns each pod to
-// a site and specifies the RTTs between the sites. The test bed is the cluster's installation of planet-agent, which adds
-// those delays. An agent cannot remove delay, so a placer (package placement) steers the pods of each site to nodes whose
+// An agent cannot remove delay, so a placer (package placement) steers the pods of each site to nodes whose
 // real RTTs are low enough. All objects have the experiment's ID in the label manifest.IDLabel.
 package cluster
 
