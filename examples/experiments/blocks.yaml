@@ -3,7 +3,7 @@
 # How does the time until a node has a block grow with the number of nodes? Each pod is at another university.
 #
 #   kubectl planet run blocks.yaml
-apiVersion: planetmesh.io/v1alpha3
+apiVersion: planetmesh.io/v1alpha4
 kind: Experiment
 metadata: {name: blocks}
 spec:

@@ -2,7 +2,7 @@
 # Three pods ping each other while Kyoto is cut off for four seconds. Two of the three pairs have that outage.
 #
 #   kubectl planet run partition.yaml
-apiVersion: planetmesh.io/v1alpha3
+apiVersion: planetmesh.io/v1alpha4
 kind: Experiment
 metadata: {name: partition}
 spec:

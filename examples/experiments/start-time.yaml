@@ -5,7 +5,7 @@
 # puts their emulated network into effect; the delay should make no difference. make experiment delays the kubelets too.
 #
 #   kubectl planet run start-time.yaml --runs 1 --set count=4,20
-apiVersion: planetmesh.io/v1alpha1
+apiVersion: planetmesh.io/v1alpha4
 kind: Experiment
 metadata: {name: start-time}
 spec:

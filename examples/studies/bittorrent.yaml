@@ -4,7 +4,7 @@
 #
 #   apt-get install busybox-static aria2 mktorrent opentracker
 #   ./root.sh . aria2c mktorrent opentracker && planet run bittorrent.yaml
-apiVersion: planetmesh.io/v1alpha3
+apiVersion: planetmesh.io/v1alpha4
 kind: Experiment
 metadata: {name: bittorrent}
 spec:

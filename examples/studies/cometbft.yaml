@@ -4,7 +4,7 @@
 #
 #   go install github.com/cometbft/cometbft/cmd/cometbft@v0.38.19
 #   ./root.sh . cometbft && planet run cometbft.yaml
-apiVersion: planetmesh.io/v1alpha3
+apiVersion: planetmesh.io/v1alpha4
 kind: Experiment
 metadata: {name: cometbft}
 spec:

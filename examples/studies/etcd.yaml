@@ -3,7 +3,7 @@
 # so it should take the RTT from the leader to its second nearest member. The times are etcd's own Prometheus metrics.
 #
 #   ./root.sh && planet run etcd.yaml
-apiVersion: planetmesh.io/v1alpha3
+apiVersion: planetmesh.io/v1alpha4
 kind: Experiment
 metadata: {name: etcd}
 spec:

@@ -4,7 +4,7 @@
 # until each kill is detected.
 #
 #   ./root.sh && planet run gossip.yaml
-apiVersion: planetmesh.io/v1alpha3
+apiVersion: planetmesh.io/v1alpha4
 kind: Experiment
 metadata: {name: gossip}
 spec:

@@ -3,7 +3,7 @@
 # finish after size × clients ÷ goodput, where the goodput of TCP is 96.2 % of the rate.
 #
 #   ./root.sh && planet run transfer.yaml
-apiVersion: planetmesh.io/v1alpha3
+apiVersion: planetmesh.io/v1alpha4
 kind: Experiment
 metadata: {name: transfer}
 spec:

@@ -3,6 +3,8 @@ package plugin
 import (
 	"path/filepath"
 	"testing"
+
+	"github.com/planetmesh/planetmesh/testbed/plugin/manifest"
 )
 
 func TestExamplesAreValid(t *testing.T) {
@@ -15,6 +17,9 @@ func TestExamplesAreValid(t *testing.T) {
 	for _, file := range append(files, studies...) {
 		e, _, err := load(file)
 		must(t, err)
+		if e.Version != manifest.APIVersion {
+			t.Errorf("%s has the apiVersion %s, want %s", file, e.Version, manifest.APIVersion)
+		}
 		if checked, err := e.Check(); err != nil || len(checked.Warnings) > 0 {
 			t.Errorf("%s: %v %v", file, err, checked.Warnings)
 		}
