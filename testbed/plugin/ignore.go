@@ -33,8 +33,9 @@ func projectSource(p manifest.Project, home, experimentFile string) (project.Sou
 	if err != nil {
 		return project.Source{}, fmt.Errorf("%s: spec.project.directory: %w", experimentFile, err)
 	}
-	home, _ = resolvePath(home)                         // a user may have no home directory
-	if p.Include == nil && hostview.Inside(home, dir) { // dir is the home directory, or is above it
+	home, _ = resolvePath(home) // a user may have no home directory
+	containsHome := hostview.Inside(home, dir)
+	if p.Include == nil && containsHome {
 		return project.Source{}, cli.Hint(errWholeHome,
 			"move the experiment into a directory of its own, or list its files in spec.project.include")
 	}
@@ -48,16 +49,18 @@ func projectSource(p manifest.Project, home, experimentFile string) (project.Sou
 		return project.Source{}, err
 	}
 	experimentPath, _ := resolvePath(experimentFile) // planet new has not written the file yet
-	// A path is included if it is an entry of Include, is below an entry, or is a directory on the way to an entry.
 	included := func(name string) bool {
 		return p.Include == nil || slices.ContainsFunc(p.Include, func(part string) bool {
-			return part == "." || hostview.Inside(name, part) || hostview.Inside(part, name)
+			isInPart := part == "." || hostview.Inside(name, part)
+			leadsToPart := hostview.Inside(part, name)
+			return isInPart || leadsToPart
 		})
 	}
 	// skip reports whether the snapshot leaves out a path.
 	skip := func(name string) bool {
 		matches, _ := ignored.MatchesOrParentMatches(name) // readIgnoreFile has compiled the patterns
-		return !included(name) || matches || filepath.Join(dir, name) == experimentPath
+		isExperiment := filepath.Join(dir, name) == experimentPath
+		return !included(name) || matches || isExperiment
 	}
 	// prune reports whether nothing below a directory belongs to the project.
 	prune := func(name string) bool {
@@ -81,8 +84,9 @@ func hasExceptionBelow(ignored *patternmatcher.PatternMatcher, dir string) bool 
 // reachesBelow reports whether a pattern can match a path below a directory. Both arguments are split at the slashes.
 func reachesBelow(pattern, dir []string) bool {
 	for i, element := range pattern {
-		// The rest of the pattern lies below the directory, or can match at any depth.
-		if i == len(dir) || strings.Contains(element, "**") {
+		restIsBelow := i == len(dir)
+		matchesAnyDepth := strings.Contains(element, "**")
+		if restIsBelow || matchesAnyDepth {
 			return true
 		}
 		if matches, _ := filepath.Match(element, dir[i]); !matches { // readIgnoreFile has checked the syntax

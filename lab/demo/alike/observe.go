@@ -85,7 +85,9 @@ var (
 
 func (t *trial) observe(ctx context.Context) (observation, error) {
 	status, err := t.world.Host("hub").ReadFile(statusFile)
-	if err != nil || !strings.Contains(string(status), "north") || !strings.HasSuffix(string(status), "END\n") {
+	listsNorth := strings.Contains(string(status), "north")
+	isWhole := strings.HasSuffix(string(status), "END\n")
+	if err != nil || !listsNorth || !isWhole {
 		return nil, errors.Join(err, fmt.Errorf("the status file is incomplete:\n%s", status))
 	}
 	rows := slices.Sorted(strings.Lines(volatile.ReplaceAllString(string(status), "")))
@@ -121,7 +123,9 @@ func (t *trial) observeFlows(ctx context.Context, o observation, addresses []str
 	var wg sync.WaitGroup
 	for _, from := range [][2]string{{"anna"}, {"ben"}, {"north"}, {"north", "192.168.20.1"}, {"nas"}, {"hub"}} {
 		for _, to := range addresses {
-			if (from[0] == "nas" || from[0] == "hub") && !strings.HasPrefix(to, t.server.pool) && to != "192.168.20.1" {
+			fromServerSide := from[0] == "nas" || from[0] == "hub"
+			toClient := strings.HasPrefix(to, t.server.pool) || to == "192.168.20.1"
+			if fromServerSide && !toClient {
 				continue // the flow does not concern the server
 			}
 			wg.Go(func() {

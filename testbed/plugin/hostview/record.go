@@ -99,13 +99,17 @@ const maxHashed = 8 << 20
 // __pycache__, and each directory for which skip is true. The prefix of the digest names the method; see maxHashed.
 func hashTree(root string, skip func(dir string) bool) string {
 	root, _ = filepath.EvalSymlinks(root) // WalkDir finds nothing if the path has just been deleted
+	leftOut := func(dir string) bool {
+		isGenerated := filepath.Base(dir) == ".git" || filepath.Base(dir) == "__pycache__"
+		return isGenerated || skip(dir)
+	}
 	files := map[string]fs.FileInfo{}
 	var size int64
 	_ = filepath.WalkDir(root, func(name string, entry fs.DirEntry, err error) error {
 		switch {
 		case err != nil:
 			return nil // a pod cannot read the directory either
-		case entry.IsDir() && name != root && (entry.Name() == ".git" || entry.Name() == "__pycache__" || skip(name)):
+		case entry.IsDir() && name != root && leftOut(name):
 			return fs.SkipDir
 		case entry.IsDir():
 			return nil

@@ -96,10 +96,13 @@ func (w *watcher) log(object, state string) {
 // podFailure returns why a pod can never become ready or finish, or nil if the pod still can.
 func (w *watcher) podFailure(p kubeobj.Pod) error {
 	for _, s := range slices.Concat(p.Status.InitContainerStatuses, p.Status.ContainerStatuses) {
-		if t := s.State.Terminated; t != nil && t.ExitCode != 0 && p.Spec.RestartPolicy == "Never" {
+		t, waiting := s.State.Terminated, s.State.Waiting
+		crashed := t != nil && t.ExitCode != 0
+		if crashed && p.Spec.RestartPolicy == "Never" {
 			return fmt.Errorf("container %s exited with code %d (%s)", s.Name, t.ExitCode, t.Reason)
 		}
-		if waiting := s.State.Waiting; waiting != nil && slices.Contains([]string{"ImagePullBackOff", "ErrImageNeverPull", "InvalidImageName"}, waiting.Reason) {
+		lacksImage := waiting != nil && slices.Contains([]string{"ImagePullBackOff", "ErrImageNeverPull", "InvalidImageName"}, waiting.Reason)
+		if lacksImage {
 			err := fmt.Errorf("container %s: %s: %s", s.Name, waiting.Reason, waiting.Message)
 			if w.pinned() {
 				err = cli.Hint(err, unpinnedHint)

@@ -129,14 +129,16 @@ func (w *watcher) fire(ctx context.Context, f *firing) {
 	f.step = w.timeline.Fire(event, w.now(), pods)
 	f.exited = exited
 	isOnOtherSide := func(p timeline.Pod) bool { return p.Site != "" && !f.step.Hits(p) }
+	needsNoOrder := len(f.step.Subjects) == 0 && len(exited) > 0
+	separatesNoPods := timeline.Cuts(event.Action) && !slices.ContainsFunc(pods, isOnOtherSide)
 	switch {
-	case len(f.step.Subjects) == 0 && len(exited) > 0:
+	case needsNoOrder:
 		f.result <- nil
 		return
 	case len(f.step.Subjects) == 0:
 		f.result <- errors.New("no pod fits the event; check the name, and whether the pod is running or down")
 		return
-	case timeline.Cuts(event.Action) && !slices.ContainsFunc(pods, isOnOtherSide):
+	case separatesNoPods:
 		f.result <- errors.New("the partition would separate no pods, because it has all pods on one side; name a single pod")
 		return
 	}
@@ -229,7 +231,8 @@ func (w *watcher) attendUser() error {
 	if w.start.IsZero() && time.Since(w.began) > w.Experiment.Timeout {
 		return errTimeout
 	}
-	if h.ready != nil && !w.start.IsZero() && w.now().After(w.start) {
+	timelineRuns := !w.start.IsZero() && w.now().After(w.start)
+	if h.ready != nil && timelineRuns {
 		var names, crashed []string
 		for _, m := range w.current {
 			names = append(names, m.podName)
