@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 	"github.com/planetmesh/planetmesh/lab/meshlab"
 	"github.com/planetmesh/planetmesh/overlay/core"
@@ -46,7 +47,7 @@ func TestGatewayThatForwardsNothingYieldsAndOneThatIsStrictDoesNot(t *testing.T)
 					}
 					mustRun(t, lab, "gw30", "sh", "-c", "ping -c1 -W0.2 192.168.10.101 || true")
 					mustRun(t, lab, "master01", "sh", "-c", "ping -c1 -W0.1 192.168.20.1 || true")
-					warned := slices.ContainsFunc(mustStatus(t, lab, active).Findings, func(f core.Finding) bool { return f.Check == "not-forwarding" })
+					warned := slices.ContainsFunc(mustStatus(t, lab, active).Findings, func(f core.Finding) bool { return f.Check == check.NotForwarding })
 					used := slices.ContainsFunc(mustStatus(t, lab, "gw30").Routes, func(r core.RouteStatus) bool {
 						return r.Prefix.String() == "192.168.10.0/24" && r.Gateway == gateway
 					})
@@ -105,7 +106,7 @@ func awaitWarningDuringPings(t *testing.T, lab *meshlab.Lab, gateway, check stri
 	t.Helper()
 	testwait.True(t, gateway+" warns with "+check, func() bool {
 		mustRun(t, lab, "master01", "sh", "-c", "ping -c1 -W0.5 192.168.20.1 || true")
-		return slices.ContainsFunc(mustStatus(t, lab, gateway).Findings, func(f core.Finding) bool { return f.Check == check })
+		return slices.ContainsFunc(mustStatus(t, lab, gateway).Findings, func(f core.Finding) bool { return f.Check.String() == check })
 	})
 }
 

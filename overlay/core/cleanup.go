@@ -4,6 +4,7 @@ import (
 	"errors"
 	"path/filepath"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/wgdev"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
@@ -45,7 +46,7 @@ func (m *Mesh) cleanupLastRun() {
 	if m.cfg.Device != DeviceTUN {
 		cfg.Interface = "" // this run has no interface
 	}
-	m.report.WarnIf("takeover", "rules and routes of the previous process were not removed", router.CleanupLastRun(cfg))
+	m.report.WarnIf(check.Takeover, "rules and routes of the previous process were not removed", router.CleanupLastRun(cfg))
 }
 
 func cleanupConfig(cfg Config, id GatewayID) router.CleanupConfig {

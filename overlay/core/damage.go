@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
@@ -32,12 +33,12 @@ func (m *Mesh) warnOfDamage(roles ...state.Role) {
 			found = append(found, f)
 		}
 	}
-	m.report.Set("state-damaged", found...)
+	m.report.Set(check.StateDamaged, found...)
 	if !m.db.Revocations.Lost() {
-		m.report.Set("revocations-missing") // clears the warning
+		m.report.Set(check.RevocationsMissing) // clears the warning
 		return
 	}
-	m.report.Set("revocations-missing", finding.Finding{
+	m.report.Set(check.RevocationsMissing, finding.Finding{
 		Cause: "this gateway has lost its revocations, and opens no tunnel until its peers have restored them",
 		Fix:   "start the issuers of this organisation, or gateways of two of its sites (docs/reference/security.md)",
 	})

@@ -40,7 +40,7 @@ type Stage struct {
 // It takes up to 10 s.
 func (m *Mesh) Diagnose(ctx context.Context) Diagnosis {
 	result := m.diagnose.Run(ctx)
-	return Diagnosis{Findings: convert(result.Findings, publicFinding), Skipped: result.Skipped, MTU: result.MTU}
+	return Diagnosis{Findings: result.Findings, Skipped: result.Skipped, MTU: result.MTU}
 }
 
 // Listener is a port on which the program of a gateway receives packets.
@@ -59,7 +59,7 @@ func (m *Mesh) DiagnoseListeners(listeners []Listener) []Finding {
 		return nil
 	}
 	internal := convert(listeners, func(l Listener) diagnose.Listener { return diagnose.Listener(l) })
-	return convert(m.diagnose.CheckListeners(internal), publicFinding)
+	return m.diagnose.CheckListeners(internal)
 }
 
 // TraceRequest is the flow that Mesh.TraceFlow follows.
@@ -100,7 +100,7 @@ func (m *Mesh) TraceFlow(ctx context.Context, req TraceRequest) (Diagnosis, erro
 		_, err := m.names.Lookup(ctx, canonicalName(host))
 		if unavailable, ok := errors.AsType[*names.UnavailableError](err); ok {
 			return Diagnosis{
-				Findings: convert(unavailable.Findings, publicFinding),
+				Findings: unavailable.Findings,
 				Skipped:  []string{"the flow, because " + host + " is not resolved"},
 			}, nil
 		}
@@ -132,7 +132,7 @@ func (m *Mesh) TraceFlow(ctx context.Context, req TraceRequest) (Diagnosis, erro
 	flow.From, flow.To = m.cfg.Map.ToMesh(from), m.cfg.Map.ToMesh(to)
 	t := m.diagnose.Trace(ctx, flow)
 	return Diagnosis{
-		Findings: convert(t.Findings, publicFinding), Skipped: t.Skipped, MTU: t.MTU, Flow: Flow(t.Flow),
+		Findings: t.Findings, Skipped: t.Skipped, MTU: t.MTU, Flow: Flow(t.Flow),
 		Stages: convert(t.Stages, func(s diagnose.Stage) Stage { return Stage(s) }),
 	}, nil
 }

@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/overlay/internal/admission/acl"
 	"github.com/planetmesh/planetmesh/overlay/internal/admission/enrol"
 	"github.com/planetmesh/planetmesh/overlay/internal/admission/membership"
@@ -274,7 +275,7 @@ func (m *Mesh) finish(cause error) {
 	// An ephemeral member that will not restart tells its peers that it has left.
 	if m.self.Certificate().Ephemeral && !m.willRestart.Load() {
 		left, err := m.publisher.LeftRecord()
-		m.report.WarnIf("leave", "peers drop this gateway only when its certificate expires", err)
+		m.report.WarnIf(check.Leave, "peers drop this gateway only when its certificate expires", err)
 		if err == nil {
 			m.site.Notify(left, noPause)
 		}

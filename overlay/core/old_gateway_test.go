@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/overlay/core"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/meshdb"
@@ -36,7 +37,7 @@ func (w *world) makeOld(i int) {
 // wantOld checks the names in the warning of gateway 0. No names mean no warning.
 func (w *world) wantOld(names string) {
 	w.t.Helper()
-	found := slices.DeleteFunc(w.meshes[0].Status().Findings, func(f core.Finding) bool { return f.Check != "old-gateway" })
+	found := slices.DeleteFunc(w.meshes[0].Status().Findings, func(f core.Finding) bool { return f.Check != check.OldGateway })
 	if names == "" && len(found) == 0 {
 		return
 	}

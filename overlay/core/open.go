@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/internal/diagnostics/inputerr"
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/wgdev"
 	"github.com/planetmesh/planetmesh/overlay/internal/diagnosis/simhook"
@@ -190,7 +191,7 @@ func (m *Mesh) load() (last lastRun, err error) {
 		Report: func(err error) {
 			const warning = "records are not stored; after a restart this gateway may not find its peers, " +
 				"or miss a revocation or the newest ACL"
-			m.report.WarnIf("save", warning, err)
+			m.report.WarnIf(check.Save, warning, err)
 		},
 	}
 	if err := announce.CheckGranted(m.self, recordRoutes(m.cfg.Routes)); err != nil {

@@ -3,8 +3,8 @@ package core
 import (
 	"context"
 	"errors"
+	"slices"
 
-	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 	"github.com/planetmesh/planetmesh/overlay/internal/diagnosis/overview"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
 )
@@ -40,15 +40,13 @@ func (m *Mesh) ShareFindings(source func() []Finding) {
 	if m.self.Certificate().Ephemeral {
 		return
 	}
-	m.overview.SetSource(func() []finding.Finding {
-		return convert(source(), func(f Finding) finding.Finding { return finding.Finding(f) })
-	})
+	m.overview.SetSource(source)
 }
 
 func (m *Mesh) publicFindings(g overview.Gateway) GatewayFindings {
 	c := g.Record.Chain.Certificate
 	return GatewayFindings{
-		Gateway: c.Gateway, Site: c.Site, Software: g.Record.Software, Findings: convert(g.Findings, publicFinding),
+		Gateway: c.Gateway, Site: c.Site, Software: g.Record.Software, Findings: slices.Clone(g.Findings),
 		Unknown: peerapi.Explain(g.Err), Down: errors.Is(g.Err, overview.ErrDown) && !m.registry.Intermittent(g.Record),
 	}
 }

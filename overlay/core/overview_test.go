@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
@@ -12,20 +13,20 @@ func TestWarningsOfAGatewayAreSeenInItsOrganisationOnly(t *testing.T) {
 	t.Parallel()
 	withSecret(t, func(t *testing.T, w *world, _ core.Secret) {
 		kyoto := w.letKyotoIn()
-		var check atomic.Value
-		check.Store("foreign-firewall")
+		var warning atomic.Value
+		warning.Store(check.ForeignFirewall)
 		w.meshes[1].ShareFindings(func() []core.Finding {
-			return []core.Finding{{Check: check.Load().(string), Cause: "drops", Command: "reboot"}}
+			return []core.Finding{{Check: warning.Load().(check.Check), Cause: "drops", Command: "reboot"}}
 		})
 		w.until(time.Minute, "the founder sees a warning", func() bool { return peerStatus(w.meshes[0], "gw-site1").HasWarnings })
 		got := w.meshes[0].PeerFindings(t.Context())
-		if len(got) != 1 || len(got[0].Findings) != 1 || got[0].Findings[0] != (core.Finding{Check: "foreign-firewall", Cause: "drops"}) {
+		if len(got) != 1 || len(got[0].Findings) != 1 || got[0].Findings[0] != (core.Finding{Check: check.ForeignFirewall, Cause: "drops"}) {
 			t.Errorf("got %+v", got)
 		}
 		if all := w.meshes[kyoto].AllFindings(t.Context()); len(all) != 1 || peerStatus(w.meshes[kyoto], "gw-site1").HasWarnings {
 			t.Errorf("another organisation sees %+v", all)
 		}
-		check.Store("peer-down")
+		warning.Store(check.PeerDown)
 		w.until(time.Minute, "a warning about a peer does not count", func() bool { return !peerStatus(w.meshes[0], "gw-site1").HasWarnings })
 		w.must(w.meshes[2].Close())
 		if g := w.meshes[0].AllFindings(t.Context())[2]; !g.Down || g.Unknown != "it does not answer" {

@@ -6,6 +6,7 @@ import (
 	"net/netip"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/path"
 )
@@ -150,5 +151,6 @@ func (m *Mesh) addPaths(s *PeerStatus, id GatewayID) {
 // checkPathRules warns of rules that match no peer or no relay. Such a rule is not an error, because the gateway that it
 // names may join later.
 func (m *Mesh) checkPathRules() {
-	m.report.WarnIf("paths", "a rule in paths matches no peer or permits no path; correct it, unless the gateway has yet to join", m.prober.CheckRules())
+	m.report.WarnIf(check.Paths, "a rule in paths matches no peer or permits no path; correct it, unless the gateway has yet to join",
+		m.prober.CheckRules())
 }

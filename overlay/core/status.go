@@ -63,10 +63,8 @@ func (m *Mesh) Status() Status {
 		Mesh:     MeshStatus{Name: m.self.Root.Genesis.Name, ID: m.self.Mesh.String()},
 		Self:     m.Self(),
 		Warnings: m.report.Warnings(),
+		Findings: m.report.Findings(),
 		Counters: m.report.Counters(),
-	}
-	for _, f := range m.report.Findings() {
-		s.Findings = append(s.Findings, publicFinding(f))
 	}
 	s.Peers = m.peerStatuses(s.Time)
 	m.addRoutes(&s)

@@ -7,18 +7,27 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/internal/text/textfmt"
 )
 
-// Finding is one result of a check. The public type overlay.Finding has the same fields, and documents them in full.
+// Finding is something that is wrong with a gateway or its surroundings, with its fix. JSON-stable.
 type Finding struct {
-	Check   string       // the stable name of the check, such as "forwarding"
-	Note    bool         // the finding is worth knowing, but is not known to break anything; otherwise it is a warning
-	Cause   string       // one line for people
-	Fix     string       // what to do; empty if Cause or Command says it
-	Command string       // a shell command that fixes the problem; may be empty
-	Host    string       // where to run Command; empty for this gateway
-	Prefix  netip.Prefix // the announced prefix of a finding of the check "lan"
+	// Check is the check that found it.
+	Check check.Check `json:"check"`
+	// Note says that the finding is worth knowing, but is not known to break anything. Other findings are warnings.
+	Note bool `json:"note,omitempty"`
+	// Cause is one line for people. It may quote other gateways.
+	Cause string `json:"cause"`
+	// Fix says what to do; missing if Cause or Command says it.
+	Fix string `json:"fix,omitempty"`
+	// Command is a shell command that fixes the problem; missing if the fix takes a decision. Names in the command are
+	// quoted, and the command contains no other text from other gateways.
+	Command string `json:"command,omitempty"`
+	// Host is where to run Command: the name of a gateway or the address of a host; missing for this gateway.
+	Host string `json:"host,omitempty"`
+	// Prefix is the announced prefix that a finding of check.LAN concerns.
+	Prefix netip.Prefix `json:"prefix,omitzero"`
 }
 
 // String returns one line with the cause and, if there is one, the command or else the fix.
@@ -50,8 +59,8 @@ const acknowledgedPrefix = "acknowledged: "
 // Matches reports whether an acknowledgement is about the finding. With an acknowledgement, an operator accepts a known
 // finding. It is the name of a check, optionally followed by a space and a part of the cause.
 func (f Finding) Matches(acknowledgement string) bool {
-	check, words, _ := strings.Cut(acknowledgement, " ")
-	return f.Check == check && strings.Contains(f.Cause, words)
+	name, words, _ := strings.Cut(acknowledgement, " ")
+	return f.Check.String() == name && strings.Contains(f.Cause, words)
 }
 
 // Acknowledged returns the finding as a note without a fix if one of the acknowledgements matches, and else unchanged.

@@ -1,9 +1,12 @@
 package finding
 
 import (
+	"encoding/json"
 	"os/exec"
 	"strings"
 	"testing"
+
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 )
 
 func TestShellGetsEveryWordUnchanged(t *testing.T) {
@@ -24,5 +27,30 @@ func TestLineHasTheCommandOrElseTheFix(t *testing.T) {
 		if got := f.String(); got != want {
 			t.Errorf("got %q, want %q", got, want)
 		}
+	}
+}
+
+// A gateway of 0.6.0 sends and reads the findings of its peers with the field names of Go.
+func TestFindingsPassBetweenReleases(t *testing.T) {
+	type released struct {
+		Check, Cause, Fix string
+		Note              bool
+	}
+	old := released{Check: "exit-source", Cause: "c", Fix: "f", Note: true}
+	text, err := json.Marshal(old)
+	if err != nil {
+		t.Fatal(err)
+	}
+	var got Finding
+	want := Finding{Check: check.ExitSource, Cause: "c", Fix: "f", Note: true}
+	if err := json.Unmarshal(text, &got); err != nil || got != want {
+		t.Errorf("%s is read as %#v, %v", text, got, err)
+	}
+	if text, err = json.Marshal(want); err != nil {
+		t.Fatal(err)
+	}
+	var back released
+	if err := json.Unmarshal(text, &back); err != nil || back != old {
+		t.Errorf("0.6.0 reads %s as %+v, %v", text, back, err)
 	}
 }

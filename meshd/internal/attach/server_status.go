@@ -10,6 +10,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/overlay/core"
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
@@ -111,7 +112,7 @@ const (
 func (s *server) findingsLocked(current openvpn.ServerStatus) (found []core.Finding) {
 	if u := current.Unfinished; u.Count >= unfinishedCount && time.Since(u.Since) > unfinishedAge {
 		f := core.Finding{
-			Check: "openvpn-handshake",
+			Check: check.OpenVPNHandshake,
 			Cause: fmt.Sprintf("%d handshakes have begun since %s, and none has succeeded", u.Count, u.Since.Format(time.TimeOnly)),
 			Fix:   "compare the keys and certificates of a client with those of the server; see the log of that client, and meshd events",
 		}
@@ -123,14 +124,14 @@ func (s *server) findingsLocked(current openvpn.ServerStatus) (found []core.Find
 	for _, err := range s.writeErrors {
 		if err != nil {
 			found = append(found, core.Finding{
-				Check: "openvpn-files", Cause: "a file of the server is out of date: " + err.Error(),
+				Check: check.OpenVPNFiles, Cause: "a file of the server is out of date: " + err.Error(),
 				Fix: writeFix(err),
 			})
 		}
 	}
 	if refusals := s.clients.Refusals; len(refusals) > 0 {
 		found = append(found, core.Finding{
-			Check: "openvpn-clients", Cause: "a client is refused because of " + refusals[0].Error(),
+			Check: check.OpenVPNClients, Cause: "a client is refused because of " + refusals[0].Error(),
 			Fix: "correct the file; meshd check lists all such lines",
 		})
 	}

@@ -6,6 +6,7 @@ import (
 	"net/netip"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/internal/text/textfmt"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 	"github.com/planetmesh/planetmesh/overlay/core"
@@ -72,18 +73,16 @@ func (s *Status) setCertificates(h conf.CertificateHealth) (fault string) {
 	}
 	if h.Note != "" {
 		s.Findings = append(s.Findings, core.Finding{
-			Check: checkCertificate, Note: true, Cause: h.Note,
+			Check: check.OpenVPNCertificate, Note: true, Cause: h.Note,
 			Fix: "none is needed if the peers have that CA; otherwise add it to the file of the CA",
 		})
 	}
 	return h.Fault
 }
 
-const checkCertificate = "openvpn-certificate"
-
 func certificateFinding(cause string) core.Finding {
 	const fix = "renew it; a new certificate needs meshd reload, and a new CRL does not"
-	return core.Finding{Check: checkCertificate, Cause: cause, Fix: fix}
+	return core.Finding{Check: check.OpenVPNCertificate, Cause: cause, Fix: fix}
 }
 
 // Counters are the totals since the attachment was started. They count the packets inside the tunnel.

@@ -144,30 +144,14 @@ func examine(ctx context.Context, p *paths, req ctl.DiagnoseRequest) (doctor.Rep
 // The test flow is the ping or connection of --to, and a stage is one step on its way to the destination.
 // A report without warnings ends with a summary line.
 func printReport(w io.Writer, r doctor.Report, colour bool) {
-	field := func(label string, st textfmt.Colour, text string) {
-		fmt.Fprintf(w, "%s%s\n", textfmt.Paint(colour, st, fmt.Sprintf("%-9s", label)), wrapped(w, strings.Repeat(" ", 9), printable(text)))
-	}
 	if len(r.Stages) > 0 {
 		printStages(w, r.Diagnosis, colour)
 	}
 	for _, f := range r.Findings {
-		if f.Note {
-			field("note", dim, f.Check)
-		} else {
-			field("warning", poor, f.Check)
-		}
-		field("  cause", plain, f.Cause)
-		if f.Fix != "" {
-			field("  fix", plain, f.Fix)
-		}
-		if f.Command != "" { // on a line of its own and never wrapped, to be pasted
-			field("  run on", plain, cmp.Or(f.Host, "this gateway")+":")
-			fmt.Fprintf(w, "           %s\n", textfmt.Paint(colour, bold, printable(f.Command)))
-		}
-		fmt.Fprintln(w)
+		printFinding(w, f.Check.String(), f, colour)
 	}
 	for _, text := range r.Skipped {
-		field("skipped", dim, text)
+		printField(w, textfmt.Paint(colour, dim, "skipped  "), text)
 	}
 	var unknown []string
 	for _, s := range r.Stages {
@@ -180,6 +164,29 @@ func printReport(w io.Writer, r doctor.Report, colour bool) {
 	} else if r.Warnings() == 0 {
 		fmt.Fprintf(w, "%s: %s\n", printable(r.Gateway), textfmt.Paint(colour, good, "no problems found"))
 	}
+}
+
+// printFinding prints a finding under a title.
+func printFinding(w io.Writer, title string, f core.Finding, colour bool) {
+	if f.Note {
+		printField(w, textfmt.Paint(colour, dim, "note     "), title)
+	} else {
+		printField(w, textfmt.Paint(colour, poor, "warning  "), title)
+	}
+	printField(w, "  cause  ", f.Cause)
+	if f.Fix != "" {
+		printField(w, "  fix    ", f.Fix)
+	}
+	if f.Command != "" { // on a line of its own and never wrapped, to be pasted
+		printField(w, "  run on ", cmp.Or(f.Host, "this gateway")+":")
+		fmt.Fprintf(w, "           %s\n", textfmt.Paint(colour, bold, printable(f.Command)))
+	}
+	fmt.Fprintln(w)
+}
+
+// printField prints a text after a label of nine columns.
+func printField(w io.Writer, label, text string) {
+	fmt.Fprintf(w, "%s%s\n", label, wrapped(w, strings.Repeat(" ", 9), printable(text)))
 }
 
 // printStages prints a test flow, and the result of each stage on its way.

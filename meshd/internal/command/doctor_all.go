@@ -13,7 +13,6 @@ import (
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/internal/text/textfmt"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
-	"github.com/planetmesh/planetmesh/meshd/internal/doctor"
 	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
@@ -47,7 +46,7 @@ func withAllGateways(p *paths, cmd *cobra.Command) *cobra.Command {
 func warningChecks(g core.GatewayFindings) (checks []string) {
 	for _, f := range g.Findings {
 		if !f.Note {
-			checks = append(checks, f.Check)
+			checks = append(checks, f.Check.String())
 		}
 	}
 	slices.Sort(checks)
@@ -84,13 +83,13 @@ func printAllFindings(w io.Writer, all ctl.Findings, colour bool) {
 		return
 	}
 	// Each warning names all gateways that have it, and suggests meshd doctor on the first of them for the details.
-	for i, f := range warnings {
-		warnings[i].Check = f.Check + " at " + abbreviate(gatewaysWith[f])
-		warnings[i].Command = "meshd doctor"
-		warnings[i].Host = gatewaysWith[f][0]
-	}
 	fmt.Fprintln(w)
-	printReport(w, doctor.Report{Diagnosis: core.Diagnosis{Findings: warnings}}, colour)
+	for _, f := range warnings {
+		gateways := gatewaysWith[f]
+		f.Command = "meshd doctor"
+		f.Host = gateways[0]
+		printFinding(w, f.Check.String()+" at "+abbreviate(gateways), f, colour)
+	}
 }
 
 // peerWarnings returns the line of meshd status about the other gateways that have warnings, or none.

@@ -9,12 +9,15 @@ import (
 	"net/http/httptest"
 	"net/netip"
 	"os"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/google/go-cmp/cmp"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check/checktest"
 	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 	"github.com/planetmesh/planetmesh/meshd/internal/attach"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
@@ -55,7 +58,7 @@ func healthCases() map[string]healthCase {
 		return func(s *ctl.Status) { s.Findings = findings }
 	}
 	lost := func(lan netip.Prefix) core.Finding {
-		return core.Finding{Check: "lan", Cause: "no carrier", Prefix: lan}
+		return core.Finding{Check: check.LAN, Cause: "no carrier", Prefix: lan}
 	}
 	remote := func(p core.PeerStatus) func(*ctl.Status) {
 		p.Gateway = "gw-b"
@@ -104,7 +107,7 @@ func healthCases() map[string]healthCase {
 		"no peer answers a gateway of a pair": {says: "no other gateway answers; no cable", moves: true, change: func(s *ctl.Status) {
 			s.Peers[0].State = down
 			s.Peers[1].State = down
-			s.Findings = []core.Finding{{Check: "uplink-down", Cause: "no cable"}}
+			s.Findings = []core.Finding{{Check: check.UplinkDown, Cause: "no cable"}}
 		}},
 		"no peer answers a single gateway": {says: "no other gateway answers", change: func(s *ctl.Status) {
 			s.Peers = []core.PeerStatus{{Site: "b", State: down}}
@@ -126,36 +129,50 @@ func healthCases() map[string]healthCase {
 
 		"the exit node in use fails": {says: "no internet", change: func(s *ctl.Status) {
 			s.Self.ExitNode = "b"
-			s.Findings = []core.Finding{{Check: "exit", Cause: "no internet"}}
+			s.Findings = []core.Finding{{Check: check.Exit, Cause: "no internet"}}
 		}},
 		"no exit node is available yet": {says: "no internet", change: func(s *ctl.Status) {
 			s.Self.ExitProblem = "it is down"
-			s.Findings = []core.Finding{{Check: "exit", Cause: "no internet", Note: true}}
+			s.Findings = []core.Finding{{Check: check.Exit, Cause: "no internet", Note: true}}
 		}},
 		"a fallback exit node fails": {healthy: true, says: allUp, change: func(s *ctl.Status) {
 			s.Self.ExitNode = "b"
-			s.Findings = []core.Finding{{Check: "exit", Note: true}}
+			s.Findings = []core.Finding{{Check: check.Exit, Note: true}}
 		}},
 		"the exit gateway gets no replies": {
-			change: exitAnswers(core.GatewayFindings{Findings: []core.Finding{{Check: "exit-source", Cause: "no replies"}}}),
+			change: exitAnswers(core.GatewayFindings{Findings: []core.Finding{{Check: check.ExitSource, Cause: "no replies"}}}),
 			says:   "exit gateway gw-b says: no replies",
 		},
 		"the exit gateway has other findings": {
-			change:  exitAnswers(core.GatewayFindings{Findings: []core.Finding{{Check: "lan-silent"}, {Check: "exit-source", Note: true}}}),
+			change:  exitAnswers(core.GatewayFindings{Findings: []core.Finding{{Check: check.LANSilent}, {Check: check.ExitSource, Note: true}}}),
 			healthy: true, says: allUp,
 		},
 		"the exit gateway does not send its findings": {
 			change: exitAnswers(core.GatewayFindings{Unknown: "it does not answer"}), healthy: true, says: "unknown: exit gateway gw-b",
 		},
 	}
-	for _, name := range []string{"policy-missing", "not-forwarding", "leak-blocked", "flow-offload"} {
-		cases[name] = healthCase{change: with(core.Finding{Check: name, Cause: "the cause"}), says: "the cause"}
+	// The names are spelt out, so that a check cannot gain or lose its effect unnoticed.
+	alwaysFail := []check.Check{check.PolicyMissing, check.NotForwarding, check.LeakBlocked, check.FlowOffload}
+	failAsWarnings := []check.Check{check.LANSilent, check.ExitSource}
+	var harmless []core.Finding
+	for _, name := range check.Catalogue().Names() {
+		warning := core.Finding{Check: checktest.Named(name), Cause: "the cause", Fix: "the fix"}
+		note := warning
+		note.Note = true
+		acknowledged := warning.Acknowledged([]string{name})
+		switch {
+		case slices.Contains(alwaysFail, warning.Check):
+			cases[name] = healthCase{change: with(warning), says: "the cause"}
+			cases[name+" acknowledged"] = healthCase{change: with(acknowledged), says: "the cause"}
+		case slices.Contains(failAsWarnings, warning.Check):
+			cases[name] = healthCase{change: with(warning), says: "the cause"}
+			cases[name+" as a note"] = healthCase{change: with(note), healthy: true, says: "unknown: the cause"}
+			cases[name+" acknowledged"] = healthCase{change: with(acknowledged), healthy: true, says: allUp}
+		default: // with only one of two LANs lost and without an exit node, lan and exit are harmless too
+			harmless = append(harmless, warning, note)
+		}
 	}
-	for _, name := range []string{"lan-silent", "exit-source"} {
-		cases[name] = healthCase{change: with(core.Finding{Check: name, Cause: "the cause"}), says: "the cause"}
-		note := core.Finding{Check: name, Cause: "the cause", Fix: "the fix", Note: true}
-		cases[name+" as a note"] = healthCase{change: with(note), healthy: true, says: "unknown: the cause"}
-	}
+	cases["all other checks"] = healthCase{change: with(harmless...), healthy: true, says: allUp}
 	return cases
 }
 

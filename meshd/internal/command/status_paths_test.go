@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
 	"github.com/planetmesh/planetmesh/meshd/internal/doctor"
 	"github.com/planetmesh/planetmesh/overlay/core"
@@ -41,16 +42,16 @@ func TestNextStepNamesTheRuleIfAllMissingPeersArePinned(t *testing.T) {
 }
 
 func TestNextStepIsTheFixOfWhatKeepsTLSFromWorking(t *testing.T) {
-	for _, check := range []string{"http-proxy", "relay-address"} {
+	for _, cause := range []check.Check{check.HTTPProxy, check.RelayAddress} {
 		var s ctl.Status
 		s.Time = s.Self.Started.Add(time.Hour)
 		s.Peers = []core.PeerStatus{{State: core.PeerKnown}}
-		s.Findings = []core.Finding{{Check: check, Fix: "the fix"}}
+		s.Findings = []core.Finding{{Check: cause, Fix: "the fix"}}
 		if next := nextStep(s); next != "the fix" {
-			t.Errorf("%s: %s", check, next)
+			t.Errorf("%s: %s", cause, next)
 		}
-		if fix := doctor.OfStatus(s)[0].Fix; !strings.Contains(fix, check) {
-			t.Errorf("%s: the fix for the missing peer is %q", check, fix)
+		if fix := doctor.OfStatus(s)[0].Fix; !strings.Contains(fix, cause.String()) {
+			t.Errorf("%s: the fix for the missing peer is %q", cause, fix)
 		}
 	}
 }

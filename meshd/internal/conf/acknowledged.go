@@ -8,8 +8,8 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/internal/text/yamldoc"
-	"github.com/planetmesh/planetmesh/meshd/internal/checks"
 )
 
 // acknowledgement matches an entry of the key acknowledged: the name of a check, optionally followed by words of its cause.
@@ -20,7 +20,7 @@ func (p *parser) acknowledged(out *[]string) yamldoc.Read {
 	return func(n *yaml.Node, field string) {
 		p.List(n, field, "a list of findings", maxAccept, func(n *yaml.Node, field string) {
 			var entry string
-			p.Offer(n, checks.Catalogue().Names()...)
+			p.Offer(n, check.Catalogue().Names()...)
 			p.Matched(&entry, "the name of a check as meshd doctor prints it, optionally followed by words of its cause", acknowledgement.MatchString)(n, field)
 			p.warnOfUnknownCheck(entry, field)
 			*out = append(*out, entry)
@@ -32,7 +32,7 @@ func (p *parser) acknowledged(out *[]string) yamldoc.Read {
 // that an earlier release has accepted must still start a gateway.
 func (p *parser) warnOfUnknownCheck(entry, field string) {
 	name, _, _ := strings.Cut(entry, " ")
-	known := checks.Catalogue().Names()
+	known := check.Catalogue().Names()
 	if name == "" || slices.Contains(known, name) {
 		return
 	}

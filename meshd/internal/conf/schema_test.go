@@ -8,7 +8,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/planetmesh/planetmesh/meshd/internal/checks"
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
@@ -34,7 +34,7 @@ func TestSchemaOffersTheNamesOfTheChecks(t *testing.T) {
 			offered = append(offered, strings.Trim(string(word), `"`))
 		}
 	}
-	if diff := cmp.Diff(checks.Catalogue().Names(), offered); diff != "" {
+	if diff := cmp.Diff(check.Catalogue().Names(), offered); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
 	}
 }

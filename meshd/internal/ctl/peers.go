@@ -4,6 +4,7 @@ import (
 	"net/netip"
 	"slices"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
@@ -36,7 +37,7 @@ func (s Status) Isolation() (_ core.Finding, found bool) {
 	if slices.ContainsFunc(s.Peers, isUp) {
 		return core.Finding{}, false
 	}
-	for _, cause := range []string{"uplink-down", "revocations-missing", "http-proxy", "relay-address"} {
+	for _, cause := range []check.Check{check.UplinkDown, check.RevocationsMissing, check.HTTPProxy, check.RelayAddress} {
 		if i := slices.IndexFunc(s.Findings, func(f core.Finding) bool { return !f.Note && f.Check == cause }); i >= 0 {
 			return s.Findings[i], true
 		}

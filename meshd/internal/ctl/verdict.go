@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/internal/text/textfmt"
 	"github.com/planetmesh/planetmesh/meshd/internal/attach"
 	"github.com/planetmesh/planetmesh/overlay/core"
@@ -117,7 +118,7 @@ func (s Status) forwardingFaults() (causes []string) {
 	causes = append(causes, s.lossOfAllLANs()...)
 	atExit, _ := s.findingsOfExit() // unknowns reports findings that are not known
 	for _, f := range atExit {
-		if f.Check == "exit-source" && !f.Note {
+		if f.Check.Effect() == check.FailsExitAndUsers && !f.Note {
 			causes = append(causes, fmt.Sprintf("exit gateway %s says: %s", s.Self.ExitGateway, f.Cause))
 		}
 	}
@@ -129,12 +130,12 @@ func (s Status) forwardingFaults() (causes []string) {
 
 // fails reports whether one finding of this gateway fails the check by itself.
 func (s Status) fails(f core.Finding) bool {
-	switch f.Check {
-	case "policy-missing", "not-forwarding", "leak-blocked", "flow-offload":
+	switch f.Check.Effect() {
+	case check.Fails:
 		return true
-	case "lan-silent", "exit-source":
+	case check.FailsAsWarning, check.FailsExitAndUsers:
 		return !f.Note
-	case "exit":
+	case check.FailsWithExitNode:
 		warnsOfOwnExit := s.Self.ExitNode != "" && !f.Note
 		return warnsOfOwnExit || s.Self.ExitProblem != ""
 	}
@@ -144,7 +145,9 @@ func (s Status) fails(f core.Finding) bool {
 // lossOfAllLANs returns a cause if every network that this gateway announces has lost its link. The cause is the warning
 // about the last of these networks. Single addresses do not count as networks.
 func (s Status) lossOfAllLANs() (causes []string) {
-	lost := slices.DeleteFunc(slices.Clone(s.Findings), func(f core.Finding) bool { return f.Check != "lan" || f.Note })
+	lost := slices.DeleteFunc(slices.Clone(s.Findings), func(f core.Finding) bool {
+		return f.Check.Effect() != check.FailsWithAllLANs || f.Note
+	})
 	for _, r := range s.Routes {
 		if !r.Local || r.Prefix.IsSingleIP() {
 			continue
@@ -224,7 +227,8 @@ func (s Status) unknowns() (unknown []string) {
 	}
 	for _, f := range s.Findings {
 		isUnacknowledgedNote := f.Note && f.Fix != "" // an acknowledged finding has no fix
-		if isUnacknowledgedNote && (f.Check == "lan-silent" || f.Check == "exit-source") {
+		isSuspicion := f.Check.Effect() == check.FailsAsWarning || f.Check.Effect() == check.FailsExitAndUsers
+		if isUnacknowledgedNote && isSuspicion {
 			unknown = append(unknown, f.Cause)
 		}
 	}

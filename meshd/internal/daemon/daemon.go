@@ -24,7 +24,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/internal/system/meshunit"
 	"github.com/planetmesh/planetmesh/meshd/internal/attach"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
@@ -214,18 +214,20 @@ func (d *Daemon) warnings(g *gateway) []core.Finding {
 	found := g.warnings()
 	if d.cfg.Service != nil && systemd.RunsDisabled(os.DirFS("/"), meshunit.Name) {
 		found = append(found, core.Finding{
-			Check: "unit-disabled", Note: true, Cause: "the unit is not enabled, so meshd does not start at the next boot", Command: "systemctl enable meshd",
+			Check: check.UnitDisabled, Note: true, Cause: "the unit is not enabled, so meshd does not start at the next boot",
+			Command: "systemctl enable meshd",
 		})
 	}
 	needsKillSwitch := d.cfg.Initial.ExitNode != "" && d.cfg.Initial.Device == core.DeviceTUN
 	if root := os.DirFS("/"); needsKillSwitch && systemd.RunsAs(root, meshunit.Name) && !systemd.Installed(root, meshunit.KillSwitchName) {
 		found = append(found, core.Finding{
-			Check: "unit-disabled", Cause: meshunit.KillSwitchName + " is missing, so the LAN bypasses the exit node between a boot and the start of meshd",
+			Check:   check.UnitDisabled,
+			Cause:   meshunit.KillSwitchName + " is missing, so the LAN bypasses the exit node between a boot and the start of meshd",
 			Command: "meshd unit --killswitch > /etc/systemd/system/" + meshunit.KillSwitchName + " && systemctl add-wants " + meshunit.Name + " " + meshunit.KillSwitchName,
 		})
 	}
 	if warning := d.reloadWarning.Load(); warning != nil {
-		found = append(findings("reload", *warning), found...)
+		found = append(findings(check.Reload, *warning), found...)
 	}
 	g.acknowledge(found)
 	return found
@@ -234,7 +236,7 @@ func (d *Daemon) warnings(g *gateway) []core.Finding {
 // acknowledge turns warnings into notes if the operator has listed them under "acknowledged:". It changes found in place.
 func (g *gateway) acknowledge(found []core.Finding) {
 	for i, f := range found {
-		found[i] = core.Finding(finding.Finding(f).Acknowledged(g.current.Load().conf.Acknowledged))
+		found[i] = f.Acknowledged(g.current.Load().conf.Acknowledged)
 	}
 }
 

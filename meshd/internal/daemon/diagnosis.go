@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 	"github.com/planetmesh/planetmesh/overlay/core"
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
@@ -86,7 +87,8 @@ func (d *Daemon) pendingChanges() []core.Finding {
 	}
 	if _, keys := d.cfg.Initial.Reload(next); len(keys) > 0 {
 		return []core.Finding{{
-			Check: "restart-pending", Cause: "the running meshd does not have these settings of " + next.File + ": " + strings.Join(keys, ", "), Fix: "restart meshd",
+			Check: check.RestartPending, Cause: "the running meshd does not have these settings of " + next.File + ": " + strings.Join(keys, ", "),
+			Fix: "restart meshd",
 		}}
 	}
 	last := d.loaded.Load()
@@ -98,7 +100,8 @@ func (d *Daemon) pendingChanges() []core.Finding {
 	if unchanged {
 		return changedServerFiles(last.conf, next)
 	}
-	return []core.Finding{{Check: "reload-pending", Cause: next.File + " has changed since meshd has read it", Fix: "reload the configuration"}}
+	return []core.Finding{{Check: check.ReloadPending, Cause: next.File + " has changed since meshd has read it",
+		Fix: "reload the configuration"}}
 }
 
 // changedServerFiles warns of the servers in place whose options or keys have changed. OpenVPN too reads them only at its start.
@@ -110,7 +113,7 @@ func changedServerFiles(last, next *conf.Config) (found []core.Finding) {
 		}
 		if before := last.OpenVPN[i]; !before.Keys.Equal(after.Keys) || !reflect.DeepEqual(before.Server.File, after.Server.File) {
 			found = append(found, core.Finding{
-				Check: "reload-pending", Cause: after.Server.Source.File + " or one of its keys has changed since meshd has read it",
+				Check: check.ReloadPending, Cause: after.Server.Source.File + " or one of its keys has changed since meshd has read it",
 				Fix: cmp.Or(after.Server.Fault, "reload the configuration"),
 			})
 		}

@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/meshd/internal/attach"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 	"github.com/planetmesh/planetmesh/meshd/internal/dnsd"
@@ -185,19 +186,19 @@ func (g *gateway) warnings() []core.Finding {
 	if self.Excluded != "" { // no fix would help a gateway that is not a member
 		return nil
 	}
-	found := append(p.warnings(self), findings("wireguard-keys", g.keyState.Load().warnings(time.Now())...)...)
-	found = append(found, findings("wireguard-keys", g.admissions.Warnings()...)...)
+	found := append(p.warnings(self), findings(check.WireGuardKeys, g.keyState.Load().warnings(time.Now())...)...)
+	found = append(found, findings(check.WireGuardKeys, g.admissions.Warnings()...)...)
 	found = append(found, p.laterGrants()...)
 	found = append(found, g.dns.Warnings()...)
 	if err := g.lostSets.Load(); err != nil {
 		found = append(found, core.Finding{
-			Check: "state-damaged",
+			Check: check.StateDamaged,
 			Cause: fmt.Sprintf("this gateway has started without its route sets: %v", *err),
 			Fix:   "check the disk, and apply the route sets again",
 		})
 	}
 	if p.conf.Device == core.DeviceNetstack {
-		return append(found, findings("proxy", proxy.Warnings(p.conf, prefixesOf(self.Routes))...)...)
+		return append(found, findings(check.Proxy, proxy.Warnings(p.conf, prefixesOf(self.Routes))...)...)
 	}
 	if p.conf.Device != core.DeviceTUN {
 		return found
@@ -208,13 +209,13 @@ func (g *gateway) warnings() []core.Finding {
 	}
 	lans := slices.DeleteFunc(prefixesOf(self.Routes), needsNoRoute)
 	// The key map can announce a LAN under another prefix. Behind returns the real prefixes, for which the host has routes.
-	return append(found, findings("prefix-not-routed", lancheck.Warnings(self.Map.Behind(lans), self.Interface, self.Gateway)...)...)
+	return append(found, findings(check.PrefixNotRouted, lancheck.Warnings(self.Map.Behind(lans), self.Interface, self.Gateway)...)...)
 }
 
 // findings turns warnings into findings of one check. The findings have no Fix, because each text contains its own fix.
-func findings(check string, warnings ...string) (out []core.Finding) {
+func findings(c check.Check, warnings ...string) (out []core.Finding) {
 	for _, w := range warnings {
-		out = append(out, core.Finding{Check: check, Cause: w})
+		out = append(out, core.Finding{Check: c, Cause: w})
 	}
 	return out
 }

@@ -5,6 +5,7 @@ import (
 	"net/netip"
 	"slices"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/internal/text/textfmt"
 	"github.com/planetmesh/planetmesh/overlay/core"
 )
@@ -29,7 +30,7 @@ func (p *plan) laterGrants() []core.Finding {
 		return slices.ContainsFunc(p.initial, covers)
 	}
 	later := slices.DeleteFunc(prefixesOf(byDefault.BaseRoutes(p.granted)), isExpected)
-	f := core.Finding{Check: "later-grant", Note: true}
+	f := core.Finding{Check: check.LaterGrant, Note: true}
 	listed := textfmt.List(later, len(later))
 	switch {
 	case len(later) == 0:

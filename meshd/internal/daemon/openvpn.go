@@ -7,6 +7,7 @@ import (
 	"net/netip"
 	"slices"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 	"github.com/planetmesh/planetmesh/overlay/core"
@@ -37,7 +38,7 @@ func unreachablePushes(s *conf.Server, self core.SelfStatus, reachable []netip.P
 	routes, internet := s.PushedRoutes()
 	if internet && !hasExit {
 		found = append(found, core.Finding{
-			Check: "openvpn-push", Cause: "pushes a default route, but this gateway has no exit, so those clients do not reach the internet",
+			Check: check.OpenVPNPush, Cause: "pushes a default route, but this gateway has no exit, so those clients do not reach the internet",
 			Fix: `add "offerExit: true", and run on an issuer: ` + finding.Command("meshd", "grants", "add", self.Gateway, "--exit"),
 		})
 	}
@@ -47,8 +48,9 @@ func unreachablePushes(s *conf.Server, self core.SelfStatus, reachable []netip.P
 			continue
 		}
 		f := core.Finding{
-			Check: "openvpn-push", Cause: fmt.Sprintf("pushes a route for %v, which no site announces, so clients do not reach that network", route),
-			Fix: "if the network is behind this gateway, run on an issuer: " + finding.Command("meshd", "grants", "add", self.Gateway, route.String()),
+			Check: check.OpenVPNPush,
+			Cause: fmt.Sprintf("pushes a route for %v, which no site announces, so clients do not reach that network", route),
+			Fix:   "if the network is behind this gateway, run on an issuer: " + finding.Command("meshd", "grants", "add", self.Gateway, route.String()),
 		}
 		// A route of which a part is reachable may be a summary, such as 10.0.0.0/8, and gets only a note.
 		if slices.ContainsFunc(reachable, route.Overlaps) {
@@ -69,7 +71,7 @@ func unansweredDNS(s *conf.Server, dns conf.DNS) (found []core.Finding) {
 	for _, addr := range s.PushedAsDNS() {
 		if !dns.Auto && !slices.Contains(dns.Listen, netip.AddrPortFrom(addr, conf.DNSPort)) {
 			found = append(found, core.Finding{
-				Check: "openvpn-push", Note: true, Cause: fmt.Sprintf("pushes the DNS server %v, where meshd does not answer", addr),
+				Check: check.OpenVPNPush, Note: true, Cause: fmt.Sprintf("pushes the DNS server %v, where meshd does not answer", addr),
 				Fix: `unless another DNS server listens there, add "dns: {listen: auto}"`,
 			})
 		}
@@ -86,12 +88,12 @@ func editedClientDir(imported conf.ClientDir) []core.Finding {
 		return nil
 	case err != nil:
 		return []core.Finding{{
-			Check: "openvpn-clients", Note: true, Cause: "cannot check its former client-config-dir for edits: " + err.Error(),
+			Check: check.OpenVPNClients, Note: true, Cause: "cannot check its former client-config-dir for edits: " + err.Error(),
 			Fix: `make the directory readable, or remove the key "imported"`,
 		}}
 	}
 	return []core.Finding{{
-		Check: "openvpn-clients", Cause: fmt.Sprintf("does not apply %s, which has changed since the import", imported.Path),
+		Check: check.OpenVPNClients, Cause: fmt.Sprintf("does not apply %s, which has changed since the import", imported.Path),
 		Fix: fmt.Sprintf(`make the same change in "clients", set the digest of "imported" to %q, and reload`, current.Digest),
 	}}
 }

@@ -5,6 +5,7 @@ import (
 	"net/netip"
 	"slices"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 	"github.com/planetmesh/planetmesh/meshd/internal/attach"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
@@ -83,7 +84,7 @@ func (p *plan) warnings(self core.SelfStatus) (found []core.Finding) {
 	}
 	for _, u := range p.ungranted {
 		found = append(found, core.Finding{
-			Check: "prefix-not-granted", Cause: fmt.Sprintf("%v; it is left out", u.err(p.granted)),
+			Check: check.PrefixNotGranted, Cause: fmt.Sprintf("%v; it is left out", u.err(p.granted)),
 			Fix:     "grant it, or remove it from the configuration",
 			Command: finding.Command("meshd", "grants", "add", self.Gateway, u.prefix.String()), Host: issuer,
 		})

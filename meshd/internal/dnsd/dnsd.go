@@ -18,6 +18,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 	"github.com/planetmesh/planetmesh/overlay/core"
 )
@@ -141,7 +142,7 @@ func (s *Server) apply(ctx context.Context, c conf.DNS, changed bool) {
 	// Between two calls of Set, only the names from the hosts file can change.
 	if changed || !slices.Equal(names.Hosts, s.published.Hosts) {
 		if err := s.mesh.Publish(names); err != nil {
-			found = append(found, core.Finding{Check: "names", Cause: "the names are not published: " + err.Error()})
+			found = append(found, core.Finding{Check: check.Names, Cause: "the names are not published: " + err.Error()})
 		} else {
 			s.published = names
 		}
@@ -151,7 +152,7 @@ func (s *Server) apply(ctx context.Context, c conf.DNS, changed bool) {
 	before := s.Warnings()
 	for _, f := range found {
 		if !slices.Contains(before, f) && ctx.Err() == nil {
-			s.log.Warn("degraded", "cause", f.Check, "err", f.String())
+			s.log.Warn("degraded", "cause", f.Check.String(), "err", f.String())
 		}
 	}
 	s.warnings.Store(&found)

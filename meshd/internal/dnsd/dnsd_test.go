@@ -16,6 +16,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 	"github.com/planetmesh/planetmesh/overlay/core"
 )
@@ -97,7 +98,7 @@ func TestPortInUseIsAWarning(t *testing.T) {
 	defer other.Close()
 	s := Start(new(fakeMesh), conf.DNS{Listen: []netip.AddrPort{netip.MustParseAddrPort(other.LocalAddr().String())}}, "", slog.New(slog.DiscardHandler))
 	defer s.Close()
-	if got := s.Warnings(); len(got) != 1 || got[0].Check != "dns-listen" {
+	if got := s.Warnings(); len(got) != 1 || got[0].Check != check.DNSListen {
 		t.Errorf("warnings %v", got)
 	}
 	if s.Set(conf.DNS{}); len(s.Warnings()) > 0 {

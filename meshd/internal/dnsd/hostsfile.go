@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/internal/text/plaintext"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 	"github.com/planetmesh/planetmesh/overlay/core"
@@ -37,10 +38,11 @@ func (f *hostsFile) names(c conf.DNS) (names core.Names, found []core.Finding) {
 		*f = hostsFile{path: c.HostsFile} // the old content is of another file, or does not fit beside c.Hosts
 	}
 	if err := f.update(room); err != nil {
-		found = append(found, core.Finding{Check: "hosts-file", Cause: "the hosts file is not read: " + err.Error(), Fix: "correct the file, or dns.hostsFile"})
+		found = append(found,
+			core.Finding{Check: check.HostsFile, Cause: "the hosts file is not read: " + err.Error(), Fix: "correct the file, or dns.hostsFile"})
 	}
 	for _, problem := range f.problems {
-		found = append(found, core.Finding{Check: "hosts-file", Cause: problem + "; it is not published", Fix: "correct or remove that line"})
+		found = append(found, core.Finding{Check: check.HostsFile, Cause: problem + "; it is not published", Fix: "correct or remove that line"})
 	}
 	// Gateway also publishes this gateway's own LAN addresses under its name. It is set if the configuration has the key dns.
 	names = core.Names{Hosts: slices.Concat(c.Hosts, f.hosts), Gateway: c.Auto || c.Explicit, Domains: c.Domains, Upstream: c.Upstream}

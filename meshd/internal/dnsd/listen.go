@@ -11,6 +11,7 @@ import (
 	"strings"
 	"syscall"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 	"github.com/planetmesh/planetmesh/overlay/core"
 )
@@ -44,7 +45,7 @@ func (s *Server) listen(ctx context.Context, c conf.DNS) (found []core.Finding) 
 	if c.Auto && s.link != "" {
 		addrs, err := net.InterfaceAddrs()
 		if err != nil { // keep the listeners
-			return []core.Finding{{Check: "dns-listen", Cause: "the addresses for DNS are not known: " + err.Error()}}
+			return []core.Finding{{Check: check.DNSListen, Cause: "the addresses for DNS are not known: " + err.Error()}}
 		}
 		err = s.redirection.set(s.mesh, s.redirection.to) // with unchanged targets, this only tests whether the host can redirect
 		redirected = err == nil
@@ -105,7 +106,7 @@ func (s *Server) openListeners(
 	}
 	for _, cause := range slices.Sorted(maps.Keys(failed)) {
 		found = append(found, core.Finding{
-			Check: "dns-listen", Cause: fmt.Sprintf("DNS queries to %s are not answered: %s", strings.Join(failed[cause], ", "), cause),
+			Check: check.DNSListen, Cause: fmt.Sprintf("DNS queries to %s are not answered: %s", strings.Join(failed[cause], ", "), cause),
 			Fix: "set dns.listen to a free port of this host, such as 127.0.0.1:1053, and let its DNS server forward to that (docs/dns.md); " +
 				"if that server is gone, run meshd reload",
 		})

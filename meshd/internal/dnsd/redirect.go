@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 	"github.com/planetmesh/planetmesh/overlay/core"
 )
@@ -39,7 +40,7 @@ func (r *redirection) close() {
 
 func notRedirected(err error) core.Finding {
 	return core.Finding{
-		Check: "dns-listen", Cause: "DNS queries are not answered, because meshd cannot share port 53 with other DNS servers: " + err.Error(),
+		Check: check.DNSListen, Cause: "DNS queries are not answered, because meshd cannot share port 53 with other DNS servers: " + err.Error(),
 		Fix: `set dns.listen: "auto" takes port 53, 127.0.0.1:1053 suits a host with a DNS server, and "off" only publishes names`,
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 	"github.com/planetmesh/planetmesh/overlay/core"
 )
@@ -50,7 +51,8 @@ func (s *Server) splitDNS(ctx context.Context, c conf.DNS) []core.Finding {
 		return nil
 	}
 	return []core.Finding{{
-		Check: "split-dns", Cause: "systemd-resolved is not configured: " + r.err.Error(), Fix: "start systemd-resolved, or remove dns.resolved",
+		Check: check.SplitDNS, Cause: "systemd-resolved is not configured: " + r.err.Error(),
+		Fix: "start systemd-resolved, or remove dns.resolved",
 	}}
 }
 

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/meshd/internal/attach"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
 	"github.com/planetmesh/planetmesh/overlay/core"
@@ -19,7 +20,7 @@ import (
 // up each end in the status, and reports a peer that has no session.
 func (r *Report) addAttachedEnds(s ctl.Status) {
 	ends := []netip.Addr{r.Flow.To, r.Flow.From}
-	if slices.ContainsFunc(r.Findings, func(f core.Finding) bool { return f.Check == "attachment-down" }) {
+	if slices.ContainsFunc(r.Findings, func(f core.Finding) bool { return f.Check == check.AttachmentDown }) {
 		ends = ends[1:] // the trace has reported the destination's attachment already, so only the source is left
 	}
 	for _, addr := range ends {
@@ -74,7 +75,7 @@ func hasOtherRoute(routes []core.RouteStatus, addr netip.Addr, attached netip.Pr
 // the flow may work all the same.
 func noSession(s ctl.Status, a attach.Status, addr netip.Addr) core.Finding {
 	f := core.Finding{
-		Check: "attachment-down",
+		Check: check.AttachmentDown,
 		Cause: fmt.Sprintf("%v is within a prefix of %s, which is %s at %s", addr, a.Name, a.State, s.Self.Gateway),
 		Fix:   "connect that peer; meshd status lists the connected peers, and meshd events shows refused and revoked OpenVPN clients",
 		Note:  a.Mode == attach.ModeWireGuard && isMobile(a), // an idle WireGuard peer starts a handshake with its next packet
@@ -94,7 +95,7 @@ func noSession(s ctl.Status, a attach.Status, addr netip.Addr) core.Finding {
 // replaces the finding "no-answer", because it names the cause.
 func (r *Report) addNoSession(absent core.Finding, addr netip.Addr) {
 	if addr == r.Flow.To && !absent.Note {
-		r.Findings = slices.DeleteFunc(r.Findings, func(f core.Finding) bool { return f.Check == "no-answer" })
+		r.Findings = slices.DeleteFunc(r.Findings, func(f core.Finding) bool { return f.Check == check.NoAnswer })
 	}
 	r.Findings = slices.Insert(r.Findings, 0, absent)
 }
@@ -106,7 +107,7 @@ func (r *Report) addLastPacket(a attach.Status) {
 		return
 	}
 	for i, f := range r.Findings {
-		if f.Check == "no-answer" {
+		if f.Check == check.NoAnswer {
 			r.Findings[i].Cause += fmt.Sprintf("; the flow goes to the attached peer %s, whose last packet arrived at %s", a.Name, a.Heard.Local().Format(time.DateTime))
 			r.Findings[i].Fix = "check that " + a.Name + " runs, because the session of a dead peer stays up until a timeout; then " + f.Fix
 		}
@@ -120,7 +121,7 @@ func (r *Report) recommendCertificate(site string, client attach.Status, addr ne
 	name, _, _ = strings.Cut(name, "/")
 	name = cmp.Or(strings.ReplaceAll(name, " ", "_"), "COMMON-NAME")
 	for i, f := range r.Findings {
-		if f.Check == "acl-denied" {
+		if f.Check == check.ACLDenied {
 			r.Findings[i].Fix += fmt.Sprintf("; in your organisation's rules, write cert:%s/%s instead of %v, which another client can get", site, name, addr)
 		}
 	}

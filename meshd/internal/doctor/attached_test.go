@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/meshd/internal/attach"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
 	"github.com/planetmesh/planetmesh/overlay/core"
@@ -64,7 +65,7 @@ func TestFlowOfAnAttachedPeerWithoutASession(t *testing.T) {
 func TestFixOfADeniedClientNamesItsCertificate(t *testing.T) {
 	for from, want := range map[string]string{"10.8.0.3": "cert:hq/Eva_Lind", "10.8.0.2": "cert:hq/COMMON-NAME"} {
 		d := hub(from, "192.168.1.5")
-		d.diagnosis.Findings = []core.Finding{{Check: "acl-denied", Fix: "add a rule"}}
+		d.diagnosis.Findings = []core.Finding{{Check: check.ACLDenied, Fix: "add a rule"}}
 		found := traced(t, d).Findings
 		if fix := found[len(found)-1].Fix; !strings.Contains(fix, want+" instead of "+from) {
 			t.Errorf("%s: %s", from, fix)
@@ -96,7 +97,7 @@ func TestRouteWithinThePrefixOfAnAbsentRouter(t *testing.T) {
 
 func TestAbsentRouterThatTheTraceReportsIsOneFinding(t *testing.T) {
 	d := hub("192.168.1.5", "10.9.0.7")
-	d.diagnosis.Findings = []core.Finding{{Check: "attachment-down"}}
+	d.diagnosis.Findings = []core.Finding{{Check: check.AttachmentDown}}
 	if r := traced(t, d); len(r.Findings) != 1 {
 		t.Errorf("got %+v", r.Findings)
 	}
@@ -112,7 +113,7 @@ func TestMissingAnswerNamesTheAttachedPeerOfTheDestination(t *testing.T) {
 	} {
 		d := hub(tt.from, tt.to)
 		d.Attachments[1].Heard = time.Date(2026, 5, 4, 12, 30, 15, 0, time.Local)
-		d.diagnosis.Findings = []core.Finding{{Check: "no-answer"}}
+		d.diagnosis.Findings = []core.Finding{{Check: check.NoAnswer}}
 		cause := traced(t, d).Findings[0].Cause
 		if named := strings.Contains(cause, "vpn/Eva Lind") && strings.Contains(cause, "12:30:15"); named != tt.named {
 			t.Errorf("to %s: got %q", tt.to, cause)
@@ -122,8 +123,8 @@ func TestMissingAnswerNamesTheAttachedPeerOfTheDestination(t *testing.T) {
 
 func TestAbsentDestinationReplacesTheMissingAnswer(t *testing.T) {
 	d := hub("192.168.1.5", "10.8.0.2")
-	d.diagnosis.Findings = []core.Finding{{Check: "no-answer"}}
-	if r := traced(t, d); len(r.Findings) != 1 || r.Findings[0].Check != "attachment-down" {
+	d.diagnosis.Findings = []core.Finding{{Check: check.NoAnswer}}
+	if r := traced(t, d); len(r.Findings) != 1 || r.Findings[0].Check != check.AttachmentDown {
 		t.Errorf("got %+v", r.Findings)
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
@@ -35,7 +36,7 @@ func ofCipher(self core.SelfStatus, arch string) []core.Finding {
 		remedies = append(remedies, "use a machine with AVX2 or NEON")
 	}
 	return []core.Finding{{
-		Check: "slow-cipher",
+		Check: check.SlowCipher,
 		Note:  true,
 		Cause: fmt.Sprintf("ChaCha20-Poly1305 runs without %s here (%s), so traffic needs more CPU time", lacking, self.Cipher),
 		Fix:   "if the CPU limits the throughput, " + strings.Join(remedies, ", or "),

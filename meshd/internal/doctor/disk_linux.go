@@ -8,6 +8,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 	"github.com/planetmesh/planetmesh/overlay/core"
 )
@@ -31,7 +32,8 @@ func checkDisk(dir string) []core.Finding {
 
 // diskFindings warns if the file system at mount is read-only, has no free inode, or has less than need bytes free.
 func diskFindings(dir, mount string, stat unix.Statfs_t, need uint64) []core.Finding {
-	f := core.Finding{Check: "disk", Fix: "free space; this shows what takes it: " + finding.Command("du", "-xh", "-d", "2", mount) + " | sort -h | tail"}
+	f := core.Finding{Check: check.Disk,
+		Fix: "free space; this shows what takes it: " + finding.Command("du", "-xh", "-d", "2", mount) + " | sort -h | tail"}
 	switch block := uint64(stat.Bsize); {
 	case stat.Flags&unix.ST_RDONLY != 0:
 		f.Cause = "the file system of " + dir + " is read-only"

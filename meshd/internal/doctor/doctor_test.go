@@ -10,6 +10,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check/checktest"
 	"github.com/planetmesh/planetmesh/meshd/internal/attach"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
@@ -31,10 +33,10 @@ func (c client) Diagnose(context.Context, ctl.DiagnoseRequest) (core.Diagnosis, 
 }
 
 func TestFindingsFollowFromTheStatus(t *testing.T) {
-	filtered := []core.Finding{{Check: "udp-port-filtered", Note: true}}
+	filtered := []core.Finding{{Check: check.UDPPortFiltered, Note: true}}
 	for want, change := range map[string]func(d *daemon){
 		"":                                   func(*daemon) {},
-		"of-a-later-release":                 func(d *daemon) { d.Findings = []core.Finding{{Check: "of-a-later-release"}} },
+		"of-a-later-release":                 func(d *daemon) { d.Findings = []core.Finding{{Check: checktest.Named("of-a-later-release")}} },
 		"(udp-port-filtered)":                func(d *daemon) { d.Findings = filtered },
 		"udp-port-filtered peer-down":        func(d *daemon) { d.Findings, d.Peers[1].State = filtered, core.PeerKnown },
 		"udp-port-filtered (no-direct-path)": func(d *daemon) { d.Findings, d.Peers[1].Relayed = filtered, true },
@@ -42,7 +44,8 @@ func TestFindingsFollowFromTheStatus(t *testing.T) {
 			d.Findings, d.Peers[1].Paths = filtered, []core.PathStatus{{Kind: "direct"}, {Kind: "second-port", InUse: true}}
 		},
 		"(uplink-down)": func(d *daemon) {
-			d.Findings, d.Peers[1].Paths = []core.Finding{{Check: "uplink-down", Note: true}}, []core.PathStatus{{Kind: "second-port", InUse: true}}
+			d.Findings, d.Peers[1].Paths = []core.Finding{{Check: check.UplinkDown, Note: true}},
+				[]core.PathStatus{{Kind: "second-port", InUse: true}}
 		},
 		"(udp-port-filtered) (nat)": func(d *daemon) {
 			d.Findings, d.Self.NAT, d.Peers[1].State, d.Peers[1].Intermittent = filtered, core.NATSymmetric, core.PeerUnreachable, true
@@ -65,8 +68,8 @@ func TestFindingsFollowFromTheStatus(t *testing.T) {
 		r, err := Doctor{Daemon: client{d}, Load: func(string) (*conf.Config, error) { return conf.Default(), nil }}.Examine(t.Context(), ctl.DiagnoseRequest{})
 		var got []string
 		for _, f := range r.Findings {
-			if got = append(got, f.Check); f.Note {
-				got[len(got)-1] = "(" + f.Check + ")"
+			if got = append(got, f.Check.String()); f.Note {
+				got[len(got)-1] = "(" + f.Check.String() + ")"
 			}
 			if strings.Contains(f.Command, "reboot") {
 				t.Errorf("the text of a warning became the command %q", f.Command)

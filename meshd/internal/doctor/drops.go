@@ -5,6 +5,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
@@ -27,7 +28,7 @@ func ofDrops(counters map[string]uint64) (found []core.Finding) {
 	for _, name := range slices.Sorted(maps.Keys(dropCauses)) {
 		if n := counters[name]; n >= manyDrops {
 			found = append(found, core.Finding{
-				Check: "packet-drops", Note: true, Fix: "if the count still rises, " + dropCauses[name].fix,
+				Check: check.PacketDrops, Note: true, Fix: "if the count still rises, " + dropCauses[name].fix,
 				Cause: fmt.Sprintf("since its start, this gateway has dropped %d packets %s (%s)", n, dropCauses[name].cause, name),
 			})
 		}

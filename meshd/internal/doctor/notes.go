@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 	"github.com/planetmesh/planetmesh/internal/text/textfmt"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
@@ -18,25 +19,25 @@ func notes(s ctl.Status) (found []core.Finding) {
 	if s.Self.Excluded != "" {
 		return nil
 	}
-	note := func(check, fix, format string, args ...any) {
-		found = append(found, core.Finding{Check: check, Note: true, Cause: fmt.Sprintf(format, args...), Fix: fix})
+	note := func(c check.Check, fix, format string, args ...any) {
+		found = append(found, core.Finding{Check: c, Note: true, Cause: fmt.Sprintf(format, args...), Fix: fix})
 	}
 	forward := fmt.Sprintf("forward UDP port %d to this gateway, and put the public address in \"endpoints:\" (docs/nat.md)", s.Self.Port)
 	if s.Self.NAT == core.NATSymmetric {
-		note("nat", forward, "this gateway is behind a symmetric NAT: most sites behind NATs are reached through a relay")
+		note(check.NAT, forward, "this gateway is behind a symmetric NAT: most sites behind NATs are reached through a relay")
 	}
 	if peers := indirect(s); len(peers) > 0 {
-		note("no-direct-path", "at one of the two sites, allow UDP in both directions, or "+forward,
+		note(check.NoDirectPath, "at one of the two sites, allow UDP in both directions, or "+forward,
 			"no direct UDP path leads to %s: packets go through a relay or over TLS, with more latency", names(peers))
 	}
 	hasSmallMTU := func(p core.PeerStatus) bool { return !p.Relayed && p.MTU > 0 && p.MTU < s.Self.MTU }
 	if peers := peersUp(s, hasSmallMTU); len(peers) > 0 {
 		smallest := slices.MinFunc(peers, func(a, b core.PeerStatus) int { return a.MTU - b.MTU })
-		note("path-mtu", "none is needed, unless keepHost keeps meshd from clamping the TCP MSS",
+		note(check.PathMTU, "none is needed, unless keepHost keeps meshd from clamping the TCP MSS",
 			"the path MTU to %s is below %d, down to %d; meshd has adapted the routes", names(peers), s.Self.MTU, smallest.MTU)
 	}
 	if peers := peersUp(s, func(p core.PeerStatus) bool { return p.HasWarnings }); len(peers) > 0 {
-		note("peer-warnings", "meshd doctor --all shows them", "there are warnings at %s", names(peers))
+		note(check.PeerWarnings, "meshd doctor --all shows them", "there are warnings at %s", names(peers))
 	}
 	if n := len(s.Unreachable); n > 0 {
 		u := s.Unreachable[0]
@@ -44,7 +45,8 @@ func notes(s ctl.Status) (found []core.Finding) {
 		if n > 1 {
 			more = fmt.Sprintf("; meshd routes lists %d more", n-1)
 		}
-		note("unreachable-route", "none is needed, unless such addresses are in use outside the mesh: then list the prefixes to import in accept",
+		note(check.UnreachableRoute,
+			"none is needed, unless such addresses are in use outside the mesh: then list the prefixes to import in accept",
 			"packets for %v of site %s are rejected (%s)%s", u.Prefix, u.Site, u.Reason, more)
 	}
 	_, relayNotes := ofRelays(s) // OfStatus has the warnings
@@ -87,8 +89,9 @@ func ofIssuers(s ctl.Status) []core.Finding {
 	issuersUp := peersUp(s, func(p core.PeerStatus) bool { return sameOrganisation(p) && p.Issuer })
 	if needsOtherIssuer && len(issuersUp) == 0 && len(Missing(s)) > 0 { // Missing is empty while this gateway is starting
 		return []core.Finding{{
-			Check: "issuer-down", Cause: "no issuer answers (" + strings.Join(issuers, ", ") + "): no certificate is renewed, and no site can join",
-			Fix: "bring one back; if all are lost, see Recovery in docs/trust.md",
+			Check: check.IssuerDown,
+			Cause: "no issuer answers (" + strings.Join(issuers, ", ") + "): no certificate is renewed, and no site can join",
+			Fix:   "bring one back; if all are lost, see Recovery in docs/trust.md",
 		}}
 	}
 	candidates := peersUp(s, func(p core.PeerStatus) bool { return sameOrganisation(p) && !p.Issuer })
@@ -97,8 +100,9 @@ func ofIssuers(s ctl.Status) []core.Finding {
 		return nil
 	}
 	f := core.Finding{
-		Check: "single-issuer", Note: true, Cause: "only " + issuers[0] + " renews certificates: while it is down no site can join, and certificates expire",
-		Fix: "make a trusted gateway at another site an issuer too: meshd issuer add where the root CA key is, or meshd certificate request",
+		Check: check.SingleIssuer, Note: true,
+		Cause: "only " + issuers[0] + " renews certificates: while it is down no site can join, and certificates expire",
+		Fix:   "make a trusted gateway at another site an issuer too: meshd issuer add where the root CA key is, or meshd certificate request",
 	}
 	elsewhere := func(p core.PeerStatus) bool { return p.Site != s.Self.Site }
 	canAddIssuer := s.Self.Issuer && s.RootCA != nil && s.RootCA.KeyHere

@@ -3,6 +3,7 @@ package doctor
 import (
 	"slices"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
 	"github.com/planetmesh/planetmesh/overlay/core"
 )
@@ -40,12 +41,13 @@ func ofRelays(s ctl.Status) (warnings, notes []core.Finding) {
 		settled := s.Time.Sub(p.Since) >= settling // a new session may begin on a relay
 		return p.Relayed && settled && !p.Ephemeral && !p.Intermittent && !p.Leaf
 	})
-	f := core.Finding{Check: "single-relay", Fix: "let another gateway with a public address relay; on an issuer: meshd grants add GATEWAY --relay"}
+	f := core.Finding{Check: check.SingleRelay,
+		Fix: "let another gateway with a public address relay; on an issuer: meshd grants add GATEWAY --relay"}
 	switch {
 	case len(relays) > 1 || len(sites) < 3 || s.Self.Leaf: // a leaf does not list all gateways
 		return nil, nil
 	case len(relays) == 0:
-		f.Check = "no-relay"
+		f.Check = check.NoRelay
 		f.Cause = "no gateway relays: sites without a direct path are disconnected"
 	case len(relayed) > 0:
 		f.Cause = "only " + relays[0] + " relays: while it is down, this gateway cannot reach " + names(relayed)

@@ -4,6 +4,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
 	"github.com/planetmesh/planetmesh/overlay/core"
 )
@@ -30,7 +31,7 @@ func TestOnlyRelayInUseIsAWarningAndNoRelayIsANote(t *testing.T) {
 		t.Errorf("a relay in use: %v and %v", warnings, notes)
 	}
 	s.Peers[0].Relays = false
-	if warnings, notes := ofRelays(s); len(warnings) != 0 || len(notes) != 1 || notes[0].Check != "no-relay" {
+	if warnings, notes := ofRelays(s); len(warnings) != 0 || len(notes) != 1 || notes[0].Check != check.NoRelay {
 		t.Errorf("no relay: %v and %v", warnings, notes)
 	}
 }

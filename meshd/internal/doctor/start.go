@@ -14,6 +14,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 	"github.com/planetmesh/planetmesh/overlay/core"
@@ -34,7 +35,7 @@ func (d Doctor) examineStopped(ctx context.Context, r *Report) error {
 	} else {
 		if locked(c.State) {
 			r.add(core.Finding{
-				Check: "state-in-use", Cause: "no daemon answers in this run directory, but a process has locked " + c.State,
+				Check: check.StateInUse, Cause: "no daemon answers in this run directory, but a process has locked " + c.State,
 				Fix: "give doctor the --run directory of that daemon; fuser " + finding.Command(filepath.Join(c.State, "lock")) + " shows the process",
 			})
 			return nil
@@ -48,26 +49,26 @@ func (d Doctor) examineStopped(ctx context.Context, r *Report) error {
 		case errors.Is(err, fs.ErrPermission), ctx.Err() != nil:
 			return cmp.Or(ctx.Err(), err)
 		case errors.Is(err, core.ErrNoState):
-			r.add(core.Finding{Check: "no-state", Cause: c.State + " holds no gateway", Fix: d.Hint(err)})
+			r.add(core.Finding{Check: check.NoState, Cause: c.State + " holds no gateway", Fix: d.Hint(err)})
 			return nil
 		case s.Self.Excluded != "":
 			r.add(core.Finding{
-				Check: "membership", Cause: "this gateway was " + string(s.Self.Excluded) + ", and would announce nothing",
+				Check: check.Membership, Cause: "this gateway was " + string(s.Self.Excluded) + ", and would announce nothing",
 				Fix: "start it: meshd status then says what to save before you delete its state; to rejoin, get a new ticket",
 			})
 		case errors.Is(err, core.ErrStateExposed) && len(exposed) > 0: // exposedKeys has reported the cause
 		case err != nil:
-			r.add(core.Finding{Check: "state", Cause: err.Error(), Fix: d.Hint(err)})
+			r.add(core.Finding{Check: check.State, Cause: err.Error(), Fix: d.Hint(err)})
 		}
 		for _, f := range s.Findings {
-			if f.Check == "state-damaged" {
+			if f.Check == check.StateDamaged {
 				r.add(f)
 			}
 		}
 		r.add(checkDisk(c.State)...)
 		r.add(d.checkHost(c, s.Self.Overlay)...)
 	}
-	f := core.Finding{Check: "not-running", Cause: "meshd is not running", Command: d.Start}
+	f := core.Finding{Check: check.NotRunning, Cause: "meshd is not running", Command: d.Start}
 	f.Fix = "start it; if it stops again, its log says why (journalctl -u meshd)"
 	if len(r.Findings) > 0 {
 		f.Fix = "start it after the fixes above"
@@ -80,10 +81,11 @@ func (d Doctor) examineStopped(ctx context.Context, r *Report) error {
 func (d Doctor) badConfig(effect string, err error) (found []core.Finding) {
 	faults, ok := errors.AsType[conf.Faults](err)
 	if !ok {
-		return []core.Finding{{Check: "configuration", Cause: effect + err.Error(), Fix: d.Hint(err)}}
+		return []core.Finding{{Check: check.Configuration, Cause: effect + err.Error(), Fix: d.Hint(err)}}
 	}
 	for _, fault := range faults[:min(len(faults), maxListed)] {
-		found = append(found, core.Finding{Check: "configuration", Cause: effect + fault.Error(), Fix: "edit that line; " + d.Hint(err) + " lists all errors"})
+		found = append(found,
+			core.Finding{Check: check.Configuration, Cause: effect + fault.Error(), Fix: "edit that line; " + d.Hint(err) + " lists all errors"})
 	}
 	return found
 }
@@ -115,7 +117,7 @@ func exposedKeys(dir string) []core.Finding {
 		return nil
 	}
 	return []core.Finding{{
-		Check: "key-exposed", Cause: "meshd does not start with keys that other users can read: " + strings.Join(files, ", "),
+		Check: check.KeyExposed, Cause: "meshd does not start with keys that other users can read: " + strings.Join(files, ", "),
 		Fix:     "restrict them; if another user may have read them, revoke this gateway and rejoin",
 		Command: finding.Command(append([]string{"chmod", "600"}, files...)...),
 	}}
@@ -136,7 +138,7 @@ func (d Doctor) checkHost(c *conf.Config, own netip.Addr) (found []core.Finding)
 	}
 	if port != 0 {
 		if conn, err := net.ListenUDP("udp", &net.UDPAddr{Port: int(port)}); err != nil {
-			found = append(found, core.Finding{Check: "port-in-use", Cause: err.Error(), Fix: d.Hint(err)})
+			found = append(found, core.Finding{Check: check.PortInUse, Cause: err.Error(), Fix: d.Hint(err)})
 		} else {
 			_ = conn.Close() // nothing was sent
 		}
@@ -146,12 +148,12 @@ func (d Doctor) checkHost(c *conf.Config, own netip.Addr) (found []core.Finding)
 	}
 	if _, err := os.Stat("/dev/net/tun"); err != nil && c.Datapath != core.DatapathKernel {
 		found = append(found, core.Finding{
-			Check: "tun", Cause: "/dev/net/tun is missing", Fix: "load the module; in a container, pass the device", Command: "modprobe tun",
+			Check: check.TUN, Cause: "/dev/net/tun is missing", Fix: "load the module; in a container, pass the device", Command: "modprobe tun",
 		})
 	}
 	if existing != nil {
 		found = append(found, core.Finding{
-			Check: "interface-exists", Cause: fmt.Sprintf("an interface %s exists already", c.Interface),
+			Check: check.InterfaceExists, Cause: fmt.Sprintf("an interface %s exists already", c.Interface),
 			Fix:     "if another gateway or program uses it, set another \"interface:\" in the configuration; otherwise delete it",
 			Command: finding.Command("ip", "link", "del", "dev", c.Interface),
 		})

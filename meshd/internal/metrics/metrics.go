@@ -68,7 +68,7 @@ func (fs *families) addSelf(s ctl.Status, software string) {
 	byCheck := make(map[string]uint64)
 	for _, f := range s.Findings {
 		if !f.Note {
-			byCheck[f.Check]++
+			byCheck[f.Check.String()]++
 		}
 	}
 	if len(byCheck) == 0 {

@@ -14,6 +14,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus/testutil/promlint"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/internal/testsupport/golden"
 	"github.com/planetmesh/planetmesh/meshd/internal/attach"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
@@ -47,7 +48,7 @@ func newStatus() fixed {
 	laptop.Intermittent = true
 	return fixed{ctl.Status{
 		Status: core.Status{
-			Time: now, Mesh: core.MeshStatus{Name: "planet"}, Findings: []core.Finding{{Check: "rp-filter"}, {Check: "nat", Note: true}},
+			Time: now, Mesh: core.MeshStatus{Name: "planet"}, Findings: []core.Finding{{Check: check.RPFilter}, {Check: check.NAT, Note: true}},
 			Self: core.SelfStatus{
 				Gateway: "gw-a", Site: "a", Datapath: core.DatapathUserspace, NAT: core.NATCone, Issuers: []string{"gw-a"},
 				OffersExit: true, ExitUsers: []string{"b"}, ExitNodes: []string{"d"}, SNAT: []netip.Prefix{prefix("10.1.0.0/24")},

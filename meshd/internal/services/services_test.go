@@ -5,6 +5,8 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check/checktest"
 	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
@@ -40,7 +42,8 @@ func TestStateFollowsWhatWasObserved(t *testing.T) {
 		{"failed servers", servers("down", "refusing"), "", []State{Unavailable}},
 	} {
 		var got []State
-		for _, service := range Of(core.Status{Self: tt.self, Findings: []core.Finding{{Check: tt.warning}, {Check: "exit", Note: true}}}) {
+		for _, service := range Of(core.Status{Self: tt.self,
+			Findings: []core.Finding{{Check: checktest.Named(tt.warning)}, {Check: check.Exit, Note: true}}}) {
 			got = append(got, service.State)
 		}
 		if !slices.Equal(got, tt.want) {

@@ -16,6 +16,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
 	"github.com/planetmesh/planetmesh/overlay/core"
 )
@@ -273,7 +274,7 @@ func TestFilesAreServedAndNeedNothingFromOutside(t *testing.T) {
 
 func TestPageShowsTheWarningsOfOtherGateways(t *testing.T) {
 	found := []core.GatewayFindings{
-		{Gateway: "gw-a", Findings: []core.Finding{{Check: "rp-filter", Cause: "strict"}, {Check: "nat", Note: true}}},
+		{Gateway: "gw-a", Findings: []core.Finding{{Check: check.RPFilter, Cause: "strict"}, {Check: check.NAT, Note: true}}},
 		{Gateway: "gw-b", Unknown: "timeout"},
 	}
 	p := New(new(fakeMesh), func() ctl.Status { return ctl.Status{PeerFindings: found} })

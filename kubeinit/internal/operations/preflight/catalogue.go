@@ -1,10 +1,10 @@
 package preflight
 
-import "github.com/planetmesh/planetmesh/internal/diagnostics/finding"
+import "github.com/planetmesh/planetmesh/internal/diagnostics/catalogue"
 
 // Catalogue explains the IDs of the findings of kubeinit check. Each entry has an ID, its cause and its fix, in Markdown.
-func Catalogue() finding.Catalogue {
-	return finding.Catalogue{
+func Catalogue() catalogue.Catalogue {
+	return catalogue.Catalogue{
 		{Subject: "Inventory and packages", Entries: packageEntries},
 		{Subject: "SSH access", Entries: sshEntries},
 		{Subject: "Host", Entries: hostEntries},
@@ -14,7 +14,7 @@ func Catalogue() finding.Catalogue {
 	}
 }
 
-var packageEntries = []finding.Entry{{
+var packageEntries = []catalogue.Entry{{
 	Name:  "inventory",
 	Cause: "The inventory is invalid.",
 	Fix:   "Correct the line that is named.",
@@ -65,7 +65,7 @@ var packageEntries = []finding.Entry{{
 	Fix: "Only if that cluster is no longer needed, run `kubeadm reset -f`, and remove the files.",
 }}
 
-var sshEntries = []finding.Entry{{
+var sshEntries = []catalogue.Entry{{
 	Name:  "host-unreachable",
 	Cause: "kubeinit gets no SSH connection to the host.",
 	Fix:   "Try `ssh`, and correct the address, the port or the firewall.",
@@ -104,7 +104,7 @@ var sshEntries = []finding.Entry{{
 	Fix:   "Install iproute2, nftables and coreutils.",
 }}
 
-var hostEntries = []finding.Entry{{
+var hostEntries = []catalogue.Entry{{
 	Name:  "systemd-missing",
 	Cause: "PID 1 is not systemd.",
 	Fix:   "Boot with systemd.",
@@ -199,7 +199,7 @@ var hostEntries = []finding.Entry{{
 	Fix:   "Give each machine its own value in the hypervisor.",
 }}
 
-var addressEntries = []finding.Entry{{
+var addressEntries = []catalogue.Entry{{
 	Name:  "address-missing",
 	Cause: "No interface has the `nodeIP`.",
 	Fix:   "Correct the inventory or the host.",
@@ -249,7 +249,7 @@ var addressEntries = []finding.Entry{{
 	Fix:   "Insert the printed rule.",
 }}
 
-var pathEntries = []finding.Entry{{
+var pathEntries = []catalogue.Entry{{
 	Name:  "path-missing",
 	Cause: "Two hosts do not reach each other.",
 	Fix:   "Check routes, and `meshd status` on the gateways.",
@@ -295,7 +295,7 @@ var pathEntries = []finding.Entry{{
 	Fix:   "Put the control planes into one site, or set `etcd: {acceptSlow: true}`.",
 }}
 
-var meshEntries = []finding.Entry{{
+var meshEntries = []catalogue.Entry{{
 	Name:  "mesh-down",
 	Cause: "meshd does not run on a gateway or member.",
 	Fix:   "Run `systemctl start meshd`.",

@@ -1,17 +1,17 @@
 package status
 
-import "github.com/planetmesh/planetmesh/internal/diagnostics/finding"
+import "github.com/planetmesh/planetmesh/internal/diagnostics/catalogue"
 
 // Catalogue explains the IDs that kubeinit status adds to those of preflight.Catalogue.
-func Catalogue() finding.Catalogue {
-	return finding.Catalogue{
+func Catalogue() catalogue.Catalogue {
+	return catalogue.Catalogue{
 		{Subject: "Control plane", Entries: controlPlaneEntries},
 		{Subject: "Nodes and their network", Entries: nodeEntries},
 		{Subject: "The mesh of the nodes", Entries: meshEntries},
 	}
 }
 
-var controlPlaneEntries = []finding.Entry{{
+var controlPlaneEntries = []catalogue.Entry{{
 	Name:  "api-down",
 	Cause: "No API server is ready.",
 	Fix:   "Fix the other findings first. After a loss of etcd's quorum, run `kubeinit backup`, and then `kubeinit restore --dead`.",
@@ -54,7 +54,7 @@ var controlPlaneEntries = []finding.Entry{{
 	Fix:   "Restore the file. Unless the host is the only control plane, you can also reset the host and apply again.",
 }}
 
-var nodeEntries = []finding.Entry{{
+var nodeEntries = []catalogue.Entry{{
 	Name:  "node-missing",
 	Cause: "A host of the inventory is not a node.",
 	Fix:   "Run `kubeinit apply`.",
@@ -100,7 +100,7 @@ var nodeEntries = []finding.Entry{{
 	Fix:   "Fix the other findings, and run `kubeinit status` again.",
 }}
 
-var meshEntries = []finding.Entry{{
+var meshEntries = []catalogue.Entry{{
 	Name:  "mesh-issuer",
 	Cause: "No issuer runs. One running issuer, or issuers in only one site, are a warning.",
 	Fix:   "Start meshd on an issuer that is down, or run `meshd issuer add` for a host of another site.",

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/overlay/internal/admission/ca"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/declared"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
@@ -50,7 +51,7 @@ func (s *Service) withdrawDiscarded(ctx context.Context) time.Duration {
 		if err == nil && !step.IsEmpty() {
 			err = s.withdraw(ctx, issuer, step)
 		}
-		s.cfg.Report.WarnIf("policy conflict/grants", "the grants of a discarded file cannot be withdrawn", err)
+		s.cfg.Report.Scope("grants").WarnIf(check.PolicyConflict, "the grants of a discarded file cannot be withdrawn", err)
 		if err != nil {
 			return loop.Retry
 		}

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
@@ -46,13 +47,13 @@ func (s *Service) Run(ctx context.Context) error {
 		if err != nil && time.Since(triggered) < policydb.Transit {
 			backoff = time.Second
 		}
-		s.cfg.Report.WarnIf("policy", "the policy here may not be the newest", err)
-		s.cfg.Report.WarnIf("policy signers", "the ACL does not follow the list of its signers", s.cfg.Policies.CheckSigners())
+		s.cfg.Report.WarnIf(check.Policy, "the policy here may not be the newest", err)
+		s.cfg.Report.WarnIf(check.PolicySigners, "the ACL does not follow the list of its signers", s.cfg.Policies.CheckSigners())
 		s.warnOfSigners()
 		s.changes.trigger.Fire() // a fetched policy ends a trial
-		s.cfg.Report.WarnIf("local rules", "a rule in acl has no effect", s.checkLocal())
+		s.cfg.Report.WarnIf(check.LocalRules, "a rule in acl has no effect", s.checkLocal())
 		missing := s.cfg.Policies.Missing()
-		s.cfg.Report.WarnIf("policy missing", "all new connections from the mesh are denied until this gateway has the current policy "+
+		s.cfg.Report.WarnIf(check.PolicyMissing, "all new connections from the mesh are denied until this gateway has the current policy "+
 			"(bring back a gateway that has it, or run meshd policy set on an issuer that this gateway accepts)", missing)
 		if mustDeny := missing != nil; mustDeny != denying {
 			denying = mustDeny

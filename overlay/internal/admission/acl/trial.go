@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 	"github.com/planetmesh/planetmesh/overlay/internal/admission/ca"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/declared"
@@ -56,7 +57,7 @@ func (s *Service) openTrial() (trial, bool) {
 	s.loadTrial.Do(func() {
 		var t trial
 		err := state.LoadJSON(s.cfg.Self.Store, fileTrial, &t)
-		s.cfg.Report.WarnIf("policy rollback", "an unconfirmed policy is not rolled back", err)
+		s.cfg.Report.WarnIf(check.PolicyRollback, "an unconfirmed policy is not rolled back", err)
 		s.trial.Store(&t)
 	})
 	t := *s.trial.Load()
@@ -94,7 +95,7 @@ func (s *Service) saveTrial(t trial) (err error) {
 	}
 	if err == nil {
 		s.trial.Store(&t)
-		s.cfg.Report.Set("policy rollback")
+		s.cfg.Report.Set(check.PolicyRollback)
 		s.cfg.Listener.PolicyChanged()
 		s.Trigger()
 		s.changes.trigger.Fire()
@@ -187,14 +188,13 @@ func (s *Service) endTrial() (trial, error) {
 
 // superviseTrial rolls back an ACL whose deadline has passed, and returns the time until it must run again.
 func (s *Service) superviseTrial(ctx context.Context) time.Duration {
-	const cause = "policy unconfirmed"
 	t, open := s.openTrial()
 	if t.Deadline.IsZero() {
-		s.cfg.Report.Set(cause)
+		s.cfg.Report.Set(check.PolicyUnconfirmed)
 		return never
 	}
 	if left := t.Deadline.Sub(s.cfg.Self.Now()); open && left > 0 {
-		s.cfg.Report.Set(cause, finding.Finding{
+		s.cfg.Report.Set(check.PolicyUnconfirmed, finding.Finding{
 			Cause:   "the policy is rolled back at " + t.Deadline.UTC().Format(time.DateTime) + " UTC unless it is confirmed",
 			Command: "meshd policy confirm",
 		})
@@ -205,7 +205,7 @@ func (s *Service) superviseTrial(ctx context.Context) time.Duration {
 	if err == nil {
 		err = s.rollBack()
 	}
-	s.cfg.Report.WarnIf(cause, "the unconfirmed policy cannot be rolled back", err)
+	s.cfg.Report.WarnIf(check.PolicyUnconfirmed, "the unconfirmed policy cannot be rolled back", err)
 	return loop.Retry
 }
 

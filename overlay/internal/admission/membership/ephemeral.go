@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 )
 
@@ -48,5 +49,5 @@ func (s *Service) expireLeases(complete bool) {
 		return time.Since(s.lastIncompleteRound) >= loop.Upkeep && time.Since(s.opened) >= loop.Upkeep
 	}
 	err := i.ExpireLeases(s.self.Now(), complete && (alone || recordsArrived()))
-	s.report.WarnIf("leases", "the addresses of ephemeral members that have stopped are not free", err)
+	s.report.WarnIf(check.Leases, "the addresses of ephemeral members that have stopped are not free", err)
 }

@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/overlay/internal/admission/ca"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
@@ -114,7 +115,7 @@ func (s *Service) finishRecovery(
 	// If a later recovery has replaced the epoch, or this gateway is no issuer, only the revocations remain to be done.
 	if i := s.Issuer(); steps.Epoch == s.self.Root.Epoch() && i != nil {
 		if steps.Signers != nil {
-			s.report.WarnIf("signer list", "the new issuing key is no signer", s.signers.Offer([][]byte{steps.Signers}))
+			s.report.WarnIf(check.SignerList, "the new issuing key is no signer", s.signers.Offer([][]byte{steps.Signers}))
 			s.countersign(i)
 		}
 		if s.outdated() {
@@ -159,14 +160,14 @@ func (s *Service) RunRecovery(ctx context.Context) error {
 		case <-s.recovering:
 		}
 		const unfinished = "the last recovery is not finished, and the keys that it replaced are still accepted"
-		s.report.Warn("recovery", unfinished)
+		s.report.Warn(check.Recovery, unfinished)
 		for err := s.retryRecovery(ctx); err != nil; err = s.retryRecovery(ctx) {
-			s.report.Warn("recovery", fmt.Sprintf("%s: %v", unfinished, err))
+			s.report.Warn(check.Recovery, fmt.Sprintf("%s: %v", unfinished, err))
 			if !loop.Sleep(ctx, loop.Retry) {
 				return nil
 			}
 		}
-		s.report.Warn("recovery", "")
+		s.report.Warn(check.Recovery, "")
 	}
 }
 

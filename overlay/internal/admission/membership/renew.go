@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/overlay/internal/admission/ca"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
@@ -36,7 +37,7 @@ func (s *Service) renewIfDue(ctx context.Context) {
 	old := s.pastHalfLife() || heldForHalfLife()
 	due := old && time.Since(s.lastRenewal) >= min(renewPause, lifetime/4)
 	if !urgent && !due {
-		s.report.Warn("renew", "") // the certificate may have been renewed for another reason
+		s.report.Warn(check.Renew, "") // the certificate may have been renewed for another reason
 		return
 	}
 	if s.self.Expired() && s.Issuer() == nil {
@@ -58,7 +59,7 @@ func (s *Service) warnUnrenewed(err error) {
 	if err != nil && now.After(c.NotAfter) {
 		err = fmt.Errorf("%w; it has expired by the clock here, which says %s", err, now.UTC().Format(time.DateTime))
 	}
-	s.report.WarnIf("renew", fmt.Sprintf("certificate ends %s and could not be renewed yet", c.NotAfter.Format(time.DateTime)), err)
+	s.report.WarnIf(check.Renew, fmt.Sprintf("certificate ends %s and could not be renewed yet", c.NotAfter.Format(time.DateTime)), err)
 }
 
 // unusable reports whether this gateway's certificate is outdated, has expired, or was signed here while the clock was ahead.

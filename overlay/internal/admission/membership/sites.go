@@ -8,6 +8,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/overlay/internal/admission/ca"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/declared"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
@@ -49,7 +50,7 @@ func (s *Service) Publish(i *ca.Issuer, step ca.Step) {
 	if step.IsEmpty() {
 		return
 	}
-	s.report.WarnIf("revocations", "removed gateways are not revoked", s.publishRevocations(i))
+	s.report.WarnIf(check.Revocations, "removed gateways are not revoked", s.publishRevocations(i))
 	if len(step.StandbySites) > 0 { // the other issuers redeem the tickets of these sites too
 		s.replicateToStandbys(i, strings.Join(step.StandbySites, ","))
 	}

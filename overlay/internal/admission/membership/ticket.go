@@ -3,6 +3,7 @@ package membership
 import (
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/overlay/internal/admission/ca"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/discovery"
@@ -88,7 +89,7 @@ func (s *Service) CancelTicket(i *ca.Issuer, id string) (ca.TicketStatus, error)
 	if err == nil {
 		s.report.Log.Info("ticket cancelled", "peer", t.Gateway, "site", t.Site)
 		s.report.AuditEvents(t.CancelledEvent())
-		s.report.WarnIf("revocations", "removed gateways are not revoked", s.publishRevocations(i))
+		s.report.WarnIf(check.Revocations, "removed gateways are not revoked", s.publishRevocations(i))
 		s.ledgerChanged()
 	}
 	return t, err

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/flowtrace"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/fw"
@@ -56,7 +57,7 @@ func (t *tracer) verdict(ctx context.Context) (peerapi.Verdict, error) {
 func (t *tracer) deny(v peerapi.Verdict) {
 	t.Stages = append(t.Stages, Stage{stageACL, failed, "denied", v.Gateway})
 	t.add(finding.Finding{
-		Check: "acl-denied", Cause: fmt.Sprintf("the ACL of %s denies it at %s: %s", v.Organisation, v.Gateway, ruleOf(v)),
+		Check: check.ACLDenied, Cause: fmt.Sprintf("the ACL of %s denies it at %s: %s", v.Organisation, v.Gateway, ruleOf(v)),
 		Fix: "if it should pass, " + t.howToAllow(v),
 	})
 }

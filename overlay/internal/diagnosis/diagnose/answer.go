@@ -225,7 +225,7 @@ func (s *Service) HandleTrace(_ context.Context, from trust.GatewayID, req peera
 	// Always report the warnings about forwarding. They count for Blocked only below, for a flow that this gateway must
 	// forward: a flow to the overlay address is not forwarded.
 	for _, f := range s.warnings(blockingChecks) {
-		t.Checks = append(t.Checks, f.Check)
+		t.Checks = append(t.Checks, f.Check.String())
 	}
 	if flow.To != s.cfg.Self.Overlay {
 		switch r, err := s.cfg.Network.Route(flow.To); {

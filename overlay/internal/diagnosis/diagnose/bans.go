@@ -6,10 +6,10 @@ import (
 	"net/netip"
 	"slices"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/fw"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
-	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
 )
 
 // bans looks for input rules of this host that drop the packets of a single peer, as the rules of fail2ban do. It checks
@@ -40,7 +40,7 @@ func (s *Service) bans(context.Context, []*record.Record) (out Result) {
 			if chains := dropping(e.Addr()); len(chains) > 0 {
 				c := chains[0]
 				out.add(finding.Finding{
-					Check: router.CheckPort, Note: true,
+					Check: check.UDPPortFiltered, Note: true,
 					Cause: fmt.Sprintf("a firewall of this host blocks the endpoint %v of %s: %s %s %s: %s",
 						e.Addr(), nameOf(r), c.Family, c.Table, c.Chain, c.Why),
 					Fix: "accept that address; if a program such as fail2ban has added the rule, exempt the address there",

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
@@ -23,7 +24,7 @@ func (s *Service) certificates(context.Context, []*record.Record) (out Result) {
 	notice := min(caNotice, d.NotAfter.Sub(d.NotBefore)/4) // at most the last quarter of its lifetime
 	if d.NotAfter.Sub(now) < notice {
 		out.add(finding.Finding{
-			Check: "certificate-expiring", Cause: "the certificate of the intermediate CA that renews this gateway ends " + dateText(d.NotAfter),
+			Check: check.CertificateExpiring, Cause: "the certificate of the intermediate CA that renews this gateway ends " + dateText(d.NotAfter),
 			Fix: "have the root CA sign a new one for that issuer: meshd certificate request --help",
 		})
 	}
@@ -41,7 +42,7 @@ func (s *Service) certificates(context.Context, []*record.Record) (out Result) {
 		}
 		if len(out.Findings) < maxNamed {
 			out.add(doctorOn(r, finding.Finding{
-				Check: "certificate-expiring",
+				Check: check.CertificateExpiring,
 				Cause: fmt.Sprintf("the certificate of %s ends %s, and its renewal is overdue", c.Gateway, dateText(c.NotAfter)),
 				Fix:   "that gateway must run and reach an issuer",
 			}))

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
@@ -28,7 +29,7 @@ func (s *Service) HandleTime(_ context.Context, _ trust.GatewayID, _ peerapi.Req
 func (s *Service) clocks(ctx context.Context, up []*record.Record) (out Result) {
 	wrong := func(host, cause string) finding.Finding {
 		return finding.Finding{
-			Check: "clock", Cause: cause, Host: host, Command: "timedatectl set-ntp true",
+			Check: check.Clock, Cause: cause, Host: host, Command: "timedatectl set-ntp true",
 			Fix: "synchronise that clock; certificates and tickets tolerate two hours of skew, ephemeral members five minutes",
 		}
 	}
@@ -64,7 +65,7 @@ func (s *Service) clocks(ctx context.Context, up []*record.Record) (out Result) 
 	switch silent := failed[errNoAnswer.Error()]; {
 	case len(up) > 0 && len(silent) == len(up): // the prober needs some seconds to declare a path down
 		out.add(finding.Finding{
-			Check: "peer-down", Cause: "no peer answers requests, although these count as up: " + list(silent),
+			Check: check.PeerDown, Cause: "no peer answers requests, although these count as up: " + list(silent),
 			Fix: "check the uplink, and that UDP passes in both directions; in a few seconds meshd doctor may know more",
 		})
 	case answers == 1 && len(skewed) == 1: // with two clocks there is no majority

@@ -7,11 +7,11 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/flowtrace"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/fw"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
-	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
 )
 
 // crossing is one flow on its way through this gateway, with what the gateway has observed of it. The client is the
@@ -34,35 +34,11 @@ type crossing struct {
 	clientResets, clientPings bool
 }
 
-// The checks that say where an observed packet has stopped at a gateway.
-const (
-	checkFirewallRule   = "firewall-rule"
-	checkDestinationNAT = "destination-nat"
-	checkSourceNAT      = "source-nat"
-	checkRouting        = "routing"
-	checkIPsec          = "ipsec-policy"
-	checkTrafficControl = "traffic-control"
-	checkNeighbour      = "neighbour"
-	checkNextHop        = "next-hop"
-	checkUntracked      = "untracked"
-	checkNotForwarded   = "not-forwarded"
-)
-
-// gatewayFixes has the fix for each check about a gateway. lanFixes has the fixes for the checks about a LAN and its hosts.
-// A finding from a peer is ignored unless its check is in one of the two maps.
-var gatewayFixes = map[string]string{
-	checkFirewallRule:       "if the flow should pass, accept it before that rule, also in the firewall's saved rules",
-	checkDestinationNAT:     "unless that is intended, limit the rule to its interface or address, also in the firewall's saved rules",
-	checkSourceNAT:          "unless that is intended, exempt the mesh's traffic from the rule, also in the firewall's saved rules",
-	checkRouting:            "correct the route, the routing rule or the setting; ip rule and ip route show table all list the routes",
-	checkIPsec:              "if the mesh replaces that IPsec tunnel, remove its connection from the IKE daemon; ip xfrm policy lists the policies",
-	checkTrafficControl:     "see tc -s filter show dev INTERFACE ingress (or egress) and tc -s qdisc show dev INTERFACE, and for a bridge its ebtables rules",
-	checkNeighbour:          "see ip neighbour and ip link: delete a wrong entry, and let ARP pass in arptables and nftables",
-	checkNextHop:            "correct the next hop of that route; if the route is right, check that router and its cable",
-	checkUntracked:          "let conntrack track the traffic of the mesh: remove the NOTRACK rule, or limit it to other interfaces",
-	checkNotForwarded:       "follow the flow on that gateway itself, where doctor also traces the firewall",
-	router.CheckUnannounced: "if the source is meant to reach other sites, grant and announce its network",
-	router.CheckLANLink:     "bring the LAN interface up with its address, add a route through the router that has that network, or announce the prefix that the LAN has now",
+// gatewayChecks say where an observed packet has stopped at a gateway. A finding from a peer is ignored unless its check
+// is one of these or of lanChecks.
+var gatewayChecks = []check.Check{
+	check.FirewallRule, check.DestinationNAT, check.SourceNAT, check.Routing, check.IPsecPolicy, check.TrafficControl,
+	check.Neighbour, check.NextHop, check.Untracked, check.NotForwarded, check.UnannouncedSource, check.LAN,
 }
 
 // dropCounters says what the kernel's counters of dropped packets mean (RFC 4293, and
@@ -77,14 +53,14 @@ var dropCounters = map[string]string{
 func (s *Service) name() string { return s.cfg.Self.Certificate().Gateway }
 
 // newFinding returns a warning with a formatted cause and the standard fix of its check.
-func newFinding(check, format string, args ...any) finding.Finding {
-	return finding.Finding{Check: check, Cause: fmt.Sprintf(format, args...), Fix: cmp.Or(gatewayFixes[check], lanFixes[check])}
+func newFinding(c check.Check, format string, args ...any) finding.Finding {
+	return finding.Finding{Check: c, Cause: fmt.Sprintf(format, args...), Fix: c.Hint()}
 }
 
 func isWarning(f finding.Finding) bool { return !f.Note }
 
 // isAboutGateway reports whether a finding is about a gateway, as opposed to a LAN or its hosts.
-func isAboutGateway(f finding.Finding) bool { return gatewayFixes[f.Check] != "" }
+func isAboutGateway(f finding.Finding) bool { return slices.Contains(gatewayChecks, f.Check) }
 
 // answered reports whether the destination has accepted the flow.
 func (c *crossing) answered() bool {
@@ -108,7 +84,7 @@ func (c *crossing) requestFindings() (all []finding.Finding) {
 	}
 	// The destination is in an announced network, but this host has lost its link or its route to that network.
 	if !c.Fates[flowtrace.Reply].Seen() && c.unrouted(f.Last.To.Addr()) {
-		return append(all, newFinding(router.CheckLANLink,
+		return append(all, newFinding(check.LAN,
 			"%s announces the network of %v, but has no interface in that network, and no route to it within the site",
 			c.name(), c.flow.To))
 	}
@@ -132,7 +108,7 @@ func (c *crossing) destinationNAT(f flowtrace.Fate) (nat finding.Finding, transl
 	if !addressChanged && !changedByRule {
 		return nat, false
 	}
-	nat = newFinding(checkDestinationNAT, "%s changes the destination of %v to %v%s", c.name(), f.First, f.Last.To, byRules(rules))
+	nat = newFinding(check.DestinationNAT, "%s changes the destination of %v to %v%s", c.name(), f.First, f.Last.To, byRules(rules))
 	published := c.out == "" // a port of this host, which may lead to a container
 	divertedFromMesh := c.out == c.cfg.Interface && f.Out != c.out
 	works := c.answered() && f.Out != "" && !divertedFromMesh
@@ -161,7 +137,7 @@ func (c *crossing) firstLoss(want string, kinds ...flowtrace.Kind) []finding.Fin
 			continue // path MTU discovery works, so the loss of a large packet is no fault
 		}
 		if f := c.Fates[kind]; f.Seen() {
-			if loss := c.explainLoss(f, want); loss.Check != "" {
+			if loss := c.explainLoss(f, want); loss.Check != (check.Check{}) {
 				return []finding.Finding{loss}
 			}
 		}
@@ -187,44 +163,44 @@ func (c *crossing) explainLoss(f flowtrace.Fate, want string) (none finding.Find
 	var loss finding.Finding
 	switch {
 	case through != "" && through != want && want != "":
-		loss = newFinding(checkRouting, "%s routes %v through %s instead of %s", name, f.Last, through, want)
+		loss = newFinding(check.Routing, "%s routes %v through %s instead of %s", name, f.Last, through, want)
 	case len(f.Drops) > 0:
 		return c.explainDrop(f)
 	case intoMesh && f.In != "" && f.First.TTL <= gatewayHops:
-		return newFinding(checkTTL, "%v arrives at %s with a TTL of %d, too little for two gateways", f.First, name, f.First.TTL)
+		return newFinding(check.LowTTL, "%v arrives at %s with a TTL of %d, too little for two gateways", f.First, name, f.First.TTL)
 	case intoMesh && f.Out != "" && f.Last.TTL < gatewayHops:
-		loss = newFinding(checkFirewallRule, "%s lowers the TTL of %v to %d, too little for the other gateway", name, f.Last, f.Last.TTL)
+		loss = newFinding(check.FirewallRule, "%s lowers the TTL of %v to %d, too little for the other gateway", name, f.Last, f.Last.TTL)
 		loss.Fix = "exempt the mesh's traffic from that rule"
 	case f.Out != "": // the packet has left
 		return none
 	case want == "" && (f.Delivered() || untraced): // without a trace, a packet for this host counts as delivered
 		return none
 	case f.Delivered():
-		loss = newFinding(checkRouting, "%s delivers %v to itself instead of forwarding it through %s", name, f.Last, want)
+		loss = newFinding(check.Routing, "%s delivers %v to itself instead of forwarding it through %s", name, f.Last, want)
 	case (untraced || passedPostrouting) && !intoMesh && !c.neighbour(f.Last.To.Addr(), want).resolved():
 		return none // the packet waits for ARP
 	case untraced:
-		loss = newFinding(checkNotForwarded, "%v enters %s and does not leave through %s; the firewall was not traced: %v",
+		loss = newFinding(check.NotForwarded, "%v enters %s and does not leave through %s; the firewall was not traced: %v",
 			f.First, name, want, c.Untraced)
 	case f.Hook <= fw.Ingress && f.In == "": // only netfilter saw the frame; the capture ignores frames for other hosts
-		loss = newFinding(checkNeighbour,
+		loss = newFinding(check.Neighbour,
 			"%v reaches %s in a frame for another MAC address: the sender has a wrong ARP entry for its gateway", f.First, name)
 		loss.Fix = "delete that entry on the sender, or on its router"
 		return loss
 	case f.Hook <= fw.Ingress:
-		return newFinding(checkTrafficControl,
+		return newFinding(check.TrafficControl,
 			"%v arrives on %s of %s, and is dropped before netfilter's prerouting hook, where tc filters and bridges act",
 			f.First, f.In, name)
 	case !f.Passed: // the packet has entered the hook, and has not reached its end
-		loss = newFinding(checkFirewallRule, "%s drops %v in netfilter's %v hook; no rule of nftables or iptables has reported it",
+		loss = newFinding(check.FirewallRule, "%s drops %v in netfilter's %v hook; no rule of nftables or iptables has reported it",
 			name, f.Last, f.Hook)
 		loss.Fix = "look at what else acts in that hook, such as conntrack, NAT, IPVS or a BPF program"
 	case f.Hook == fw.Postrouting:
-		return newFinding(checkTrafficControl,
+		return newFinding(check.TrafficControl,
 			"%v passes the firewall of %s, and is dropped before it leaves %s, where tc filters and the qdisc act",
 			f.Last, name, through)
 	default: // the packet has passed one hook, and has not entered the next
-		loss = newFinding(checkRouting, "%s drops %v at the routing decision, after the %v hook", name, f.Last, f.Hook)
+		loss = newFinding(check.Routing, "%s drops %v at the routing decision, after the %v hook", name, f.Last, f.Hook)
 	}
 	return c.withEvidence(loss, f)
 }
@@ -249,7 +225,7 @@ func (c *crossing) withEvidence(loss finding.Finding, f flowtrace.Fate) finding.
 		}
 	}
 	if len(c.IPsec) > 0 && (ipsecSuspected || f.Routed != "") {
-		return newFinding(checkIPsec, "%s; an IPsec policy applies to the flow: %s", loss.Cause, list(c.IPsec))
+		return newFinding(check.IPsecPolicy, "%s; an IPsec policy applies to the flow: %s", loss.Cause, list(c.IPsec))
 	}
 	return loss
 }
@@ -263,7 +239,7 @@ func (c *crossing) explainDrop(f flowtrace.Fate) finding.Finding {
 	if f.Passed { // a chain of family netdev or bridge can drop a packet that has passed the hook
 		where = "after"
 	}
-	drop := newFinding(checkFirewallRule, "%s drops %v %s the %v hook%s", c.name(), f.Last, where, f.Hook, byRules(f.Drops))
+	drop := newFinding(check.FirewallRule, "%s drops %v %s the %v hook%s", c.name(), f.Last, where, f.Hook, byRules(f.Drops))
 	// notrack are the rules that have exempted this packet or the requests from conntrack.
 	notrack := withAction(slices.Concat(f.Changes, c.Fates[flowtrace.Request].Changes), "NOTRACK", "CT")
 	// A rule that accepts replies may need conntrack, which the ingress hook and the family netdev do not have.
@@ -273,15 +249,15 @@ func (c *crossing) explainDrop(f flowtrace.Fate) finding.Finding {
 	switch {
 	case r.RejectsSource(): // our own rule against sources that this gateway does not announce
 		from := f.Last.From.Addr()
-		drop = newFinding(router.CheckUnannounced, "%s rejects %v, because it announces no prefix with that source", c.name(), f.Last)
+		drop = newFinding(check.UnannouncedSource, "%s rejects %v, because it announces no prefix with that source", c.name(), f.Last)
 		if subnet := c.subnetOf(from); subnet.IsValid() && !isGranted(c.ownRecord(), c.cfg.Map.ToMesh(from)) {
 			drop.Fix += ": " + finding.Command("meshd", "grants", "add", c.name(), subnet.String()) + " on an issuer"
 		}
 	case len(notrack) > 0 && reply:
-		drop = newFinding(checkUntracked, "%s; the flow is exempted from conntrack%s, so its replies count as new connections",
+		drop = newFinding(check.Untracked, "%s; the flow is exempted from conntrack%s, so its replies count as new connections",
 			drop.Cause, byRules(notrack))
 	case r.StopsLeak(): // our own rule against packets of the mesh that would leave an uplink unencrypted
-		drop = newFinding(checkRouting,
+		drop = newFinding(check.Routing,
 			"%s has no route that names the destination of %v, and does not send packets of the mesh to an uplink",
 			c.name(), f.Last)
 	case r.Ours:
@@ -324,7 +300,7 @@ func (c *crossing) sourceNAT(f flowtrace.Fate) []finding.Finding {
 	if len(rules) == 0 || newSource == oldSource || newSource == c.flow.From {
 		return nil
 	}
-	nat := newFinding(checkSourceNAT, "%s changes the source of %v to %v%s", c.name(), f.First, newSource, byRules(rules))
+	nat := newFinding(check.SourceNAT, "%s changes the source of %v to %v%s", c.name(), f.First, newSource, byRules(rules))
 	switch intoMesh := c.out == c.cfg.Interface; {
 	case intoMesh && !isGranted(c.ownRecord(), newSource):
 		nat.Cause += "; that address is not granted to this gateway, so other sites drop the packet"

@@ -25,6 +25,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 	"github.com/planetmesh/planetmesh/internal/text/textfmt"
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/wgdev"
@@ -201,7 +202,7 @@ func (s *Service) ask(ctx context.Context, r *record.Record, req peerapi.Request
 var errNoAnswer = errors.New("it does not answer")
 
 // warnings returns those warnings in this gateway's status that come from the given checks.
-func (s *Service) warnings(checks []string) []finding.Finding {
+func (s *Service) warnings(checks []check.Check) []finding.Finding {
 	return slices.DeleteFunc(s.cfg.Report.Findings(), func(f finding.Finding) bool { return f.Note || !slices.Contains(checks, f.Check) })
 }
 

@@ -15,6 +15,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 	"github.com/planetmesh/planetmesh/overlay/internal/admission/acl"
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/wgdev"
@@ -279,7 +280,7 @@ func (g *gateway) setPolicy(t *testing.T, text string) {
 func summary(r Result) string {
 	var lines []string
 	for _, f := range r.Findings {
-		lines = append(lines, strings.Join(strings.Fields(f.Check+" "+f.Host+" "+f.Command), " "))
+		lines = append(lines, strings.Join(strings.Fields(f.Check.String()+" "+f.Host+" "+f.Command), " "))
 	}
 	return strings.Join(lines, "\n")
 }
@@ -351,7 +352,7 @@ func TestSourceNATIsAWarningOnlyIfPeersDropItsPackets(t *testing.T) {
 			g.alter = func(f *flowtrace.Fates) {
 				f[flowtrace.Request].Last.From, f[flowtrace.Request].Changes = netip.MustParseAddrPort(tt.to), []fw.Rule{{Action: "SNAT"}}
 			}
-			if got := g.service.Run(t.Context()).Findings; len(got) != 1 || got[0].Check != "source-nat" || got[0].Note != tt.note {
+			if got := g.service.Run(t.Context()).Findings; len(got) != 1 || got[0].Check != check.SourceNAT || got[0].Note != tt.note {
 				t.Errorf("%+v: found %+v", tt, got)
 			}
 		})
@@ -373,7 +374,7 @@ func TestFarGatewayAnswersOnlyWhatTheACLAllows(t *testing.T) {
 	m := newMesh(t)
 	far := m[2]
 	far.setPolicy(t, "allow from any to 10.2.0.9 tcp 22\nallow from site:s3 to any\nallow from any to 10.3.0.0/16\nallow from any to 192.0.2.0/24\ndeny from any to any")
-	far.Report.Warn("foreign firewall", "table secret")
+	far.Report.Warn(check.ForeignFirewall, "table secret")
 	far.neighbours = []hostnet.Neighbour{{Addr: addr("10.2.0.9"), Interface: "lan0", Failed: true}}
 	flow := func(from, to string, port uint16) peerapi.Flow {
 		return peerapi.Flow{From: addr(from), To: addr(to), Protocol: "tcp", Port: port}

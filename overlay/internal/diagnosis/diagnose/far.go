@@ -8,6 +8,7 @@ import (
 	"strings"
 	"unicode"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
@@ -35,9 +36,9 @@ func (t *tracer) farGateway(ctx context.Context) bool {
 	if t.Flow.To == t.far.Overlay || t.Flow.To == t.farTrace.NextHop { // both are addresses of the far gateway itself
 		t.farTrace.Local = true
 	}
-	findings := t.farFindings(gatewayFixes) // the findings about the gateway, as opposed to its LAN
-	if t.farTrace.Local {                   // the destination is that gateway
-		findings = append(findings, t.farFindings(lanFixes)...)
+	findings := t.farFindings(gatewayChecks) // the findings about the gateway, as opposed to its LAN
+	if t.farTrace.Local {                    // the destination is that gateway
+		findings = append(findings, t.farFindings(lanChecks)...)
 	}
 	answered := t.replyErr == nil
 	// Use the best evidence that there is: the far gateway's findings, then its observation, then a reply.
@@ -64,12 +65,12 @@ func (t *tracer) farGateway(ctx context.Context) bool {
 	return t.addStage(stageFarGateway, unknown, "%s has not observed the flow: %s", name, peerapi.Explain(t.farErr))
 }
 
-// farFindings returns those findings of the far gateway whose checks are keys of fixes, which is gatewayFixes or lanFixes.
+// farFindings returns those findings of the far gateway whose checks are in checks, which is gatewayChecks or lanChecks.
 // It takes only the text of the cause from the far gateway. This gateway supplies the fixes and the commands, so that no
 // peer can suggest a command to the operator.
-func (t *tracer) farFindings(fixes map[string]string) (all []finding.Finding) {
+func (t *tracer) farFindings(checks []check.Check) (all []finding.Finding) {
 	for _, o := range t.farTrace.Findings[:min(len(t.farTrace.Findings), maxNamed)] {
-		if fixes[o.Check] == "" {
+		if !slices.Contains(checks, o.Check) {
 			continue
 		}
 		f := newFinding(o.Check, "%.600s", printable(o.Cause))
@@ -80,9 +81,9 @@ func (t *tracer) farFindings(fixes map[string]string) (all []finding.Finding) {
 		// Choose a fix that suits the destination: an attached peer, or a LAN host that needs routes through the far gateway.
 		attached := slices.ContainsFunc(t.far.Attached, func(a record.Attached) bool { return a.Prefix.Contains(t.Flow.To) })
 		switch {
-		case attached && f.Check == checkReturnRoute:
+		case attached && f.Check == check.ReturnRoute:
 			f.Fix = fixAttachedRoutes
-		case attached && f.Check == checkNoAnswer:
+		case attached && f.Check == check.NoAnswer:
 			f.Fix = "the destination is within the prefix of an attached peer, and only " + nameOf(t.far) + " knows the state of that peer's session"
 			f = t.withFarTrace(f)
 		case isGranted(t.far, t.farTrace.NextHop) && t.farTrace.NextHop.Is4() == t.Flow.To.Is4(): // the reported next hop is plausible
@@ -121,7 +122,7 @@ func (t *tracer) withFarTrace(f finding.Finding) finding.Finding {
 func (t *tracer) farProblem() finding.Finding {
 	name, checks := nameOf(t.far), t.farTrace.Checks
 	f := doctorOn(t.far, finding.Finding{
-		Check: "far-gateway", Cause: name + " reports a problem on its host" + reasons(checks),
+		Check: check.FarGateway, Cause: name + " reports a problem on its host" + reasons(checks),
 		Fix: "its operator gets the cause and the fix there",
 	})
 	switch {
@@ -138,7 +139,10 @@ func (t *tracer) farProblem() finding.Finding {
 // reasons lists the checks of a peer's answer for the end of a cause. It names only checks that this release knows, so
 // that no text of the peer is shown.
 func reasons(checks []string) string {
-	known := append([]string{checkNoRouteBack, checkNoRoute, checkFirewallRule}, blockingChecks...)
+	known := []string{checkNoRouteBack, checkNoRoute, check.FirewallRule.String()}
+	for _, c := range blockingChecks {
+		known = append(known, c.String())
+	}
 	known = slices.DeleteFunc(known, func(c string) bool { return !slices.Contains(checks, c) })
 	if len(known) == 0 {
 		return ""
@@ -151,8 +155,8 @@ func (t *tracer) farLAN(context.Context) bool {
 	to, name := t.Flow.To, nameOf(t.far)
 	// If a reply has arrived although the far gateway has missed it, the reply has passed another gateway of that site.
 	// Of the findings about the LAN, only a low TTL still counts then.
-	findings := slices.DeleteFunc(t.farFindings(lanFixes), func(f finding.Finding) bool {
-		return t.replyErr == nil && f.Check != checkTTL
+	findings := slices.DeleteFunc(t.farFindings(lanChecks), func(f finding.Finding) bool {
+		return t.replyErr == nil && f.Check != check.LowTTL
 	})
 	if t.here != nil && len(findings) == 0 && !t.farTrace.Blocked {
 		findings = t.here.refusal() // a TCP reset or an ICMP error that this gateway has seen come back
@@ -160,7 +164,7 @@ func (t *tracer) farLAN(context.Context) bool {
 	switch {
 	case t.tooLarge: // the path stage has found that large packets reach the far gateway, but not the destination
 		return t.stop(stageFarLAN, "large packets are lost", finding.Finding{
-			Check: "host-mtu",
+			Check: check.HostMTU,
 			Cause: fmt.Sprintf("packets of %d bytes reach %s, but %v answers only smaller ones: it or a link in that LAN has a lower MTU, or a firewall drops large pings", t.cfg.MTU, name, to),
 			Fix:   fmt.Sprintf("give that host, the switches and the LAN interface of %s the same MTU", name),
 		})
@@ -174,7 +178,7 @@ func (t *tracer) farLAN(context.Context) bool {
 		return false
 	case t.farTrace.Absent && t.replyErr != nil:
 		return t.stop(stageFarLAN, "the host is not there",
-			newFinding(checkHostDown, "%v does not answer ARP or neighbour discovery in the LAN of %s", to, name))
+			newFinding(check.HostDown, "%v does not answer ARP or neighbour discovery in the LAN of %s", to, name))
 	}
 	return t.destinationStage(stageFarLAN)
 }

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/flowtrace"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
@@ -31,7 +32,7 @@ func (t *tracer) forwarding(ctx context.Context) bool {
 	}
 	if !t.Flow.From.IsValid() {
 		return t.stop(stageForwarding, "the source is not accepted", finding.Finding{
-			Check: "no-source", Cause: "this gateway has no IPv4 prefix, and other sites accept only granted sources",
+			Check: check.NoSource, Cause: "this gateway has no IPv4 prefix, and other sites accept only granted sources",
 			Fix: "grant it a prefix or an address: meshd grants add GATEWAY CIDR on an issuer",
 		})
 	}
@@ -71,7 +72,7 @@ func (t *tracer) crossingText(in, out string) string {
 func (t *tracer) notSent(stage string) bool {
 	t.addStage(stage, unknown, "no packet could be sent")
 	t.add(t.warnings(blockingChecks)...)
-	t.add(newFinding(checkNoAnswer, "the packets from %v did not enter %s: the interface towards that address may be down",
+	t.add(newFinding(check.NoAnswer, "the packets from %v did not enter %s: the interface towards that address may be down",
 		t.Flow.From, t.name()))
 	return false
 }

@@ -6,10 +6,10 @@ import (
 	"fmt"
 	"net/netip"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/flowtrace"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
-	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
 )
 
 // When a LAN host does not answer a flow, its gateway examines the host. The gateway sends an ARP request, a ping from its
@@ -17,37 +17,13 @@ import (
 // answers shows the cause. For example, a host that answers the gateway's own ping, but not the ping from the other site,
 // lacks a return route. A host that answers both pings, but not the flow, has a firewall that drops the flow.
 
-// The checks about a host at one end of a flow, or about its LAN.
-const (
-	checkHostDown     = "host-down"
-	checkHostFirewall = "host-firewall"
-	checkPortClosed   = "port-closed"
-	checkReturnRoute  = "return-route"
-	checkAsymmetric   = "asymmetric-routing"
-	checkDuplicate    = "duplicate-address"
-	checkRejected     = "rejected"
-	checkTTL          = "low-ttl"
-	checkNoAnswer     = "no-answer"
-)
-
-// lanFixes has the fix for each check about a LAN or its hosts.
-var lanFixes = map[string]string{
-	checkHostDown:     "check its address, its cable and that it runs",
-	checkHostFirewall: "accept the flow in the firewall of that host",
-	checkPortClosed:   "start the service, or let it listen on that address; a firewall of that host can also refuse in this way",
-	checkReturnRoute: "route the other sites' prefixes through the gateway (or the site's virtual address): on that host, by DHCP option 121, or on its default router unless that router filters statefully. " +
-		"In a cloud, turn off the source/destination check of the gateway's interface. With \"snat: true\" in the gateway's meshd.yaml, other sites reach the host without either",
-	checkAsymmetric: "set \"snat: true\" in the gateway's meshd.yaml for connections from other sites; or give the host a route through the gateway; " +
-		"or exempt the other sites' prefixes from the router's stateful filter",
-	checkDuplicate: "give one of the two machines another address",
-	checkTTL:       "raise the TTL on that host (net.ipv4.ip_default_ttl), or remove the rule that lowers it",
-	checkRejected:  "look at the firewall and the routes of the machine that has sent the error",
-	checkNoAnswer:  "capture the packets at the host, and at each router and firewall on the way",
-
-	router.CheckMisrouted: router.FixMisrouted,
+// lanChecks are the checks about a host at one end of a flow, or about its LAN.
+var lanChecks = []check.Check{
+	check.HostDown, check.HostFirewall, check.PortClosed, check.ReturnRoute, check.AsymmetricRouting, check.DuplicateAddress,
+	check.LowTTL, check.Rejected, check.NoAnswer, check.StandbyForwarding,
 }
 
-// fixAttachedRoutes replaces the fix of checkReturnRoute for an attached peer, and for a host behind that peer.
+// fixAttachedRoutes replaces the fix of check.ReturnRoute for an attached peer, and for a host behind that peer.
 const fixAttachedRoutes = "reconnect an OpenVPN client, which gets its routes when it connects; with \"reconnectForRoutes: true\" the server does that for each new prefix. " +
 	"Give another attached peer, and the hosts behind that peer, routes for the other sites' prefixes (WireGuard: also AllowedIPs)"
 
@@ -86,16 +62,16 @@ func (c *crossing) refusal() []finding.Finding {
 	case c.answered() || noAnswer:
 		return nil
 	case reply.Refused:
-		f = newFinding(checkPortClosed, "%v is reached, and refuses connections to TCP port %d", c.flow.To, c.flow.Port)
+		f = newFinding(check.PortClosed, "%v is reached, and refuses connections to TCP port %d", c.flow.To, c.flow.Port)
 	case fromHost && icmp.Refused && c.flow.Protocol == "udp":
-		f = newFinding(checkPortClosed, "%v is reached, and answers that UDP port %d is unreachable", c.flow.To, c.flow.Port)
+		f = newFinding(check.PortClosed, "%v is reached, and answers that UDP port %d is unreachable", c.flow.To, c.flow.Port)
 	case fromHost:
-		f = newFinding(checkHostFirewall, "%v is reached, and its firewall rejects the flow with ICMP type %d, code %d",
+		f = newFinding(check.HostFirewall, "%v is reached, and its firewall rejects the flow with ICMP type %d, code %d",
 			c.flow.To, icmp.Type, icmp.Code)
 	case c.interfaceWith(icmp.From.Addr()) != "": // this gateway has sent the error itself, because ARP has failed
 		return nil
 	default:
-		f = newFinding(checkRejected, "%v, on the way to %v, rejects the flow with ICMP type %d, code %d",
+		f = newFinding(check.Rejected, "%v, on the way to %v, rejects the flow with ICMP type %d, code %d",
 			icmp.From.Addr(), c.flow.To, icmp.Type, icmp.Code)
 	}
 	return []finding.Finding{f}
@@ -151,7 +127,7 @@ func (c *crossing) examine(
 	// A client that answers the ping from the server's address routes that address through this gateway.
 	c.clientPings = link == c.in && answers[0].Remote
 	f := c.explainHost(n, answers[0], sent.Out != "", mustAnswer)
-	if f.Check == "" {
+	if f.Check == (check.Check{}) {
 		return nil
 	}
 	// The replies to the other site may go to the standby gateway, or to a machine that has this gateway's address.
@@ -178,42 +154,42 @@ func (s *Service) explainHost(n neighbour, a flowtrace.Answers, left, mustAnswer
 	}
 	switch {
 	case !a.Sent:
-		return newFinding(checkTrafficControl,
+		return newFinding(check.TrafficControl,
 			"no packet of %s for %s leaves %s: the interface is down, or a tc filter or the qdisc drops the packets", name, host, n.Link)
 	case len(a.ARP) > 1:
-		return newFinding(checkDuplicate, "%v and %v both answer ARP for %v in the LAN of %s", a.ARP[0], a.ARP[1], n.Hop, name)
+		return newFinding(check.DuplicateAddress, "%v and %v both answer ARP for %v in the LAN of %s", a.ARP[0], a.ARP[1], n.Hop, name)
 	// The cache has another MAC address than the host. That is a fault if the entry is static, or if no test is answered.
 	case len(a.ARP) == 1 && n.resolved() && n.MAC != a.ARP[0] && (n.static || silent):
-		f := newFinding(checkNeighbour, "the ARP cache of %s has %v for %v, but %v answers for that address", name, n.MAC, n.Hop, a.ARP[0])
+		f := newFinding(check.Neighbour, "the ARP cache of %s has %v for %v, but %v answers for that address", name, n.MAC, n.Hop, a.ARP[0])
 		f.Command = finding.Command("ip", "neighbour", "del", n.Hop.String(), "dev", n.Link)
 		return f
 	case len(a.ARP) == 1 && !n.resolved():
-		return newFinding(checkNeighbour, "%s answers ARP on %s, but the kernel of %s does not resolve that address", hop, n.Link, name)
+		return newFinding(check.Neighbour, "%s answers ARP on %s, but the kernel of %s does not resolve that address", hop, n.Link, name)
 	case !left || goneSinceCached:
 		if n.Hop != n.Addr {
-			return newFinding(checkNextHop, "%s routes %s through %v, which does not answer ARP or neighbour discovery on %s",
+			return newFinding(check.NextHop, "%s routes %s through %v, which does not answer ARP or neighbour discovery on %s",
 				name, host, n.Hop, n.Link)
 		}
-		return newFinding(checkHostDown, "%s does not answer ARP or neighbour discovery on %s of %s", hop, n.Link, name)
+		return newFinding(check.HostDown, "%s does not answer ARP or neighbour discovery on %s of %s", hop, n.Link, name)
 	case a.Remote && a.Resent && a.Back != a.Direct: // the replies to the two sources come from different MAC addresses
-		return newFinding(checkAsymmetric,
+		return newFinding(check.AsymmetricRouting,
 			"asymmetric routing: %s sends packets to %s directly, but the host sends those for %v through the router %v. "+
 				"Pings come back that way and the flow does not, although the host answers it from %v: a stateful router drops flows of which it sees one direction",
 			name, host, n.Remote, a.Back, n.Own)
 	case a.AsksForRemote && !a.Remote:
-		f := newFinding(checkReturnRoute,
+		f := newFinding(check.ReturnRoute,
 			"%s asks by ARP for %v instead of sending to %s: its netmask is too short, or a route lacks its next hop", host, n.Remote, name)
 		f.Fix = "correct the netmask or that route on the host"
 		return f
 	case !a.Remote && n.Remote.IsValid() && !silent:
-		return newFinding(checkReturnRoute,
+		return newFinding(check.ReturnRoute,
 			"%s answers its gateway %s, but no reply to packets from %v comes back: the host or its router sends the replies elsewhere, "+
 				"or a filter in the LAN or on the host drops them, as a stateful router does with asymmetric routing", host, name, n.Remote)
 	case a.Resent && !a.Remote: // no ping was sent from the other site's address
-		return newFinding(checkReturnRoute,
+		return newFinding(check.ReturnRoute,
 			"%s answers the flow from the address of its gateway %s, but no reply to the other site comes back", host, name)
 	case a.Resent:
-		return newFinding(checkHostFirewall,
+		return newFinding(check.HostFirewall,
 			"%s answers the flow from %v, and pings from %v, but not the flow from there: a firewall on the host or in front of it drops the flow",
 			host, n.Own, n.Remote)
 	case !mustAnswer: // the remaining cases explain a missing answer to the flow
@@ -221,14 +197,14 @@ func (s *Service) explainHost(n neighbour, a flowtrace.Answers, left, mustAnswer
 	case a.Remote && n.Resend == flowtrace.Other: // only pings were tested, and the ping from the other site is answered
 		return none
 	case !silent:
-		return newFinding(checkHostFirewall,
+		return newFinding(check.HostFirewall,
 			"the flow leaves %s for %s, which answers pings but not the flow: a firewall on the host or in front of it drops the flow",
 			name, host)
 	case len(a.ARP) == 1 && n.Hop == n.Addr:
-		return newFinding(checkHostFirewall,
+		return newFinding(check.HostFirewall,
 			"the flow leaves %s for %s, which answers ARP and nothing else: its firewall drops the packets, or it has a wrong ARP entry for %v",
 			name, host, n.Own)
 	}
-	return newFinding(checkNoAnswer,
+	return newFinding(check.NoAnswer,
 		"the flow leaves %s through %s for the next hop %v, and neither the flow nor a ping is answered", name, n.Link, n.Hop)
 }

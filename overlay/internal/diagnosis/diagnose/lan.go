@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/flowtrace"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
@@ -13,13 +14,12 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
-	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
 )
 
 // blockingChecks are the checks whose warnings mean that a gateway may fail to forward between its LAN and the mesh.
-var blockingChecks = []string{
-	router.CheckFirewall, router.CheckPolicyRouting, router.CheckForwarding, router.CheckReversePath, router.CheckConntrack, router.CheckLANLink,
-	"apply", "membership", "impair",
+var blockingChecks = []check.Check{
+	check.ForeignFirewall, check.PolicyRouting, check.Forwarding, check.RPFilter, check.Conntrack, check.LAN,
+	check.Apply, check.Membership, check.Impair,
 }
 
 const (
@@ -94,7 +94,7 @@ func (s *Service) duplicatesOn(ctx context.Context, link string) (out Result) {
 		control := own[i]
 		control.Hop = subnets[i].Addr()
 		if answered && !answers(control) {
-			out.add(newFinding(checkDuplicate, "another machine on %s answers ARP for %v, which is an address of %s",
+			out.add(newFinding(check.DuplicateAddress, "another machine on %s answers ARP for %v, which is an address of %s",
 				own[i].Link, own[i].Hop, s.name()))
 		}
 	}
@@ -104,11 +104,11 @@ func (s *Service) duplicatesOn(ctx context.Context, link string) (out Result) {
 // withKnownCause replaces a finding about the missing replies of a host if this gateway knows which machine gets
 // those replies: the standby, or a machine with this gateway's address. host is an address in the LAN on link.
 func (s *Service) withKnownCause(ctx context.Context, f finding.Finding, host netip.Addr, link string) finding.Finding {
-	if !slices.Contains([]string{checkReturnRoute, checkHostFirewall, checkNoAnswer, checkRouting}, f.Check) {
+	if !slices.Contains([]check.Check{check.ReturnRoute, check.HostFirewall, check.NoAnswer, check.Routing}, f.Check) {
 		return f
 	}
-	if f.Check == checkReturnRoute && cidr.CoveredBy(cidr.Host(s.cfg.Map.ToMesh(host)), s.cfg.Host.RoutedToStandby()) {
-		return newFinding(router.CheckMisrouted,
+	if f.Check == check.ReturnRoute && cidr.CoveredBy(cidr.Host(s.cfg.Map.ToMesh(host)), s.cfg.Host.RoutedToStandby()) {
+		return newFinding(check.StandbyForwarding,
 			"the replies of %v do not reach the active gateway %s: hosts of that LAN send their packets for other sites to the standby gateway",
 			host, s.name())
 	}
@@ -157,7 +157,7 @@ func (s *Service) returnRoutes(ctx context.Context, out *Result, up []*record.Re
 	for i, a := range answers {
 		const left, mustAnswer = true, false // there is no flow whose packets could be missing
 		f := s.explainHost(neighbours[i], a, left, mustAnswer)
-		relevant := f.Check == checkReturnRoute || f.Command != "" // only the finding of a wrong ARP entry has a command
+		relevant := f.Check == check.ReturnRoute || f.Command != "" // only the finding of a wrong ARP entry has a command
 		if relevant && len(out.Findings) < maxNamed {
 			out.add(s.withOwnRoutes(f, hosts[i]))
 		}
@@ -167,11 +167,11 @@ func (s *Service) returnRoutes(ctx context.Context, out *Result, up []*record.Re
 // withOwnRoutes completes a finding about a host of this site with the routes that the host needs; see withRoutes. If the
 // site has another gateway that may get the replies, it turns a finding about missing replies into a note.
 func (s *Service) withOwnRoutes(f finding.Finding, host netip.Addr) finding.Finding {
-	if shared, _ := s.cfg.Site.Rank(host); shared && f.Check == checkReturnRoute {
+	if shared, _ := s.cfg.Site.Rank(host); shared && f.Check == check.ReturnRoute {
 		f.Note = true
 		f.Cause += "; or they go to the site's other gateway"
 	}
-	if f.Check == checkReturnRoute && s.cfg.Reconciler.Site().Locate(host).Kind == site.AttachedPeer {
+	if f.Check == check.ReturnRoute && s.cfg.Reconciler.Site().Locate(host).Kind == site.AttachedPeer {
 		f.Fix = fixAttachedRoutes
 		return f
 	}
@@ -192,7 +192,7 @@ func (s *Service) nextHopFor(host netip.Addr, r hostnet.HostRoute) netip.Addr {
 // that host, routes the prefixes of all other sites through nextHop. The finding stays unchanged if nextHop is not known,
 // or if there are too many prefixes.
 func (s *Service) withRoutes(f finding.Finding, host, nextHop netip.Addr, siteName string) finding.Finding {
-	if f.Check != checkReturnRoute && f.Check != checkAsymmetric {
+	if f.Check != check.ReturnRoute && f.Check != check.AsymmetricRouting {
 		return f
 	}
 	var prefixes []netip.Prefix

@@ -5,6 +5,7 @@ import (
 	"net/netip"
 	"slices"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/fw"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
@@ -27,7 +28,7 @@ func (s *Service) CheckListeners(listeners []Listener) (all []finding.Finding) {
 		}
 		for _, c := range chains {
 			all = append(all, finding.Finding{
-				Check: "port-filtered",
+				Check: check.PortFiltered,
 				Cause: fmt.Sprintf("a firewall of this host closes the port of %s: %s %s %s: %s",
 					l.Name, c.Family, c.Table, c.Chain, c.Why),
 				Fix: "accept that port from its clients, also in the firewall's saved rules", Command: c.Fix,

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
@@ -48,7 +49,7 @@ func (s *Service) losses(ctx context.Context, up []*record.Record) (out Result) 
 	}
 	if len(lossy) > 0 {
 		out.add(finding.Finding{
-			Check: "packet-loss",
+			Check: check.PacketLoss,
 			Cause: fmt.Sprintf("the underlay loses packets: of %d probes from %s, the round-trip loss is %s",
 				lossProbes, s.name(), list(lossy)),
 			Fix: "meshd matrix shows whether all paths of one gateway lose packets; if so check its uplink, else the route between the two with mtr",

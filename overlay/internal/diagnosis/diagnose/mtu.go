@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/mtu"
@@ -85,7 +86,7 @@ func (s *Service) mtus(ctx context.Context, up []*record.Record) (out Result) {
 // blackHole returns the finding for a path MTU black hole towards to. passes is the result of largestPassingSize.
 func (s *Service) blackHole(to string, passes int) finding.Finding {
 	f := finding.Finding{
-		Check: "mtu",
+		Check: check.MTU,
 		Cause: fmt.Sprintf("small packets reach %s, but those of %d bytes are lost without an ICMP error", to, s.cfg.MTU),
 		Fix:   fmt.Sprintf("set \"mtu: %d\" in the configuration, and restart meshd", passes),
 	}

@@ -8,11 +8,11 @@ import (
 	"strings"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 	"github.com/planetmesh/planetmesh/internal/system/netcopy"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/flowtrace"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
-	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
 )
 
 // The path stage runs after the test packets of a trace were sent. t.here is this gateway's observation, or nil, and
@@ -29,11 +29,11 @@ func (t *tracer) path(ctx context.Context) bool {
 	if !ok || !p.Alive {
 		// Report those findings of this gateway's status that may explain the silence.
 		found := slices.DeleteFunc(t.cfg.Report.Findings(), func(f finding.Finding) bool {
-			aboutUnderlay := f.Check == router.CheckPort || f.Check == router.CheckUplink || f.Check == router.CheckReversePath
+			aboutUnderlay := f.Check == check.UDPPortFiltered || f.Check == check.UplinkDown || f.Check == check.RPFilter
 			return !aboutUnderlay && !mentions(f, name)
 		})
 		return t.stop(stagePath, name+" does not answer", append(found, doctorOn(t.far, finding.Finding{
-			Check: "peer-down", Cause: name + " answers no probe, neither directly nor through a relay",
+			Check: check.PeerDown, Cause: name + " answers no probe, neither directly nor through a relay",
 			Fix: "check that meshd runs there, and that UDP passes in both directions",
 		}))...)
 	}
@@ -46,7 +46,7 @@ func (t *tracer) path(ctx context.Context) bool {
 	session, known := t.cfg.Device.Stats()[t.far.WireGuard]
 	if t.lost() && known && time.Since(session.LastHandshake) > sessionLifetime {
 		return t.stop(stagePath, "no WireGuard session", doctorOn(t.far, finding.Finding{
-			Check: "no-session", Cause: name + " answers probes, but no WireGuard handshake completes",
+			Check: check.NoSession, Cause: name + " answers probes, but no WireGuard handshake completes",
 			Fix: "look for a firewall on the path that drops WireGuard; relayTLS avoids it (docs/nat.md)",
 		}))
 	}
@@ -56,8 +56,8 @@ func (t *tracer) path(ctx context.Context) bool {
 	}
 	if missing := t.lostInTunnel(); missing != "" {
 		// The warning "impair" says that this gateway impairs its traffic on purpose, for WAN emulation.
-		return t.stop(stagePath, "the tunnel loses the packets", append(t.warnings([]string{"impair"}), finding.Finding{
-			Check: "tunnel-loss", Cause: missing + ", although probes pass between the two",
+		return t.stop(stagePath, "the tunnel loses the packets", append(t.warnings([]check.Check{check.Impair}), finding.Finding{
+			Check: check.TunnelLoss, Cause: missing + ", although probes pass between the two",
 			Fix: "see the dropped packets and impairments in meshd status on both gateways, and look for a filter in the underlay that drops WireGuard packets",
 		})...)
 	}

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
@@ -43,7 +44,9 @@ func (s *Service) reachability(ctx context.Context, up []*record.Record) (out Re
 	for _, r := range silent {
 		if names := reachedBy[r.ID.String()]; len(names) > 0 && len(out.Findings) < maxNamed {
 			out.add(finding.Finding{
-				Check: "udp-blocked", Cause: fmt.Sprintf("%s answers %s, but not this gateway: a firewall or NAT between the two drops UDP, unless one of them forbids the path under \"paths:\"", nameOf(r), list(names)),
+				Check: check.UDPBlocked,
+				Cause: fmt.Sprintf("%s answers %s, but not this gateway: a firewall or NAT between the two drops UDP, unless one of them "+
+					"forbids the path under \"paths:\"", nameOf(r), list(names)),
 				Fix: "open or forward the UDP port at one of the two sites, or let a gateway that both reach relay (docs/nat.md)",
 			})
 		}

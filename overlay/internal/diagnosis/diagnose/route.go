@@ -8,13 +8,13 @@ import (
 	"net/netip"
 	"slices"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/engine"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/reconcile"
-	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
 )
 
 // The route stage begins a trace. It finds the far gateway, t.far, and the prefix that t.far announces for the
@@ -31,7 +31,7 @@ func (t *tracer) source(context.Context) bool {
 		return true
 	}
 	return t.stop(stageRoute, "no route to the source", finding.Finding{
-		Check: "no-route",
+		Check: check.NoRoute,
 		Cause: fmt.Sprintf("%s has no route to the source %v, and no other gateway announces that address", t.name(), t.Flow.From),
 		Fix:   "correct the address after --from; if it is right, give this gateway a route to that network",
 	})
@@ -60,7 +60,9 @@ func (t *tracer) route(ctx context.Context) bool {
 	case t.far == nil && at >= 0:
 		u := unreachable[at]
 		return t.stop(stageRoute, "no route", finding.Finding{
-			Check: "no-route", Cause: fmt.Sprintf("no gateway announces a prefix with %v, and %v of site %s has an unreachable route: %s", to, u.Prefix, u.Site, u.Reason),
+			Check: check.NoRoute,
+			Cause: fmt.Sprintf("no gateway announces a prefix with %v, and %v of site %s has an unreachable route: %s", to, u.Prefix, u.Site,
+				u.Reason),
 			Fix: "announce it at that site; if the address lies outside the mesh, list the prefixes to import in accept, or add a route for it",
 		})
 	case t.far == nil && cidr.CoveredBy(cidr.Host(to), model.HostRouted):
@@ -74,7 +76,7 @@ func (t *tracer) route(ctx context.Context) bool {
 		return t.stop(stageRoute, "the exit node is unavailable", t.exitFaults()...)
 	case t.far == nil:
 		return t.stop(stageRoute, "no route", finding.Finding{
-			Check: "no-route", Cause: fmt.Sprintf("no gateway announces a prefix with %v", to),
+			Check: check.NoRoute, Cause: fmt.Sprintf("no gateway announces a prefix with %v", to),
 			Fix: "if the address is right, grant its prefix to its site's gateway and announce it there; meshd routes lists the prefixes",
 		})
 	case !routed && peers.SameSite(t.far.Chain, t.cfg.Self.Chain()):
@@ -82,7 +84,8 @@ func (t *tracer) route(ctx context.Context) bool {
 		return t.ownLAN(ctx)
 	case t.sourceNamed && t.linkTo(t.Flow.From) == t.cfg.Interface:
 		return t.stop(stageRoute, "the flow does not pass this gateway", finding.Finding{
-			Check: "no-route", Cause: fmt.Sprintf("neither %v nor %v is at this site", t.Flow.From, to), Fix: "run this command on the gateway of one of the two",
+			Check: check.NoRoute, Cause: fmt.Sprintf("neither %v nor %v is at this site", t.Flow.From, to),
+			Fix: "run this command on the gateway of one of the two",
 		})
 	}
 	refused := t.cfg.Reconciler.Desired().Refused // the announced routes that this gateway does not install
@@ -114,7 +117,7 @@ func (t *tracer) hostRoute(routed bool) bool {
 			cause = fmt.Sprintf("this host sends packets for %v through %s, although %s announces %v", to, r.Interface, nameOf(t.far), t.prefix)
 		}
 		// The status may name the cause: a routing rule that bypasses the mesh, or a failure to apply the routes.
-		found := t.warnings([]string{router.CheckPolicyRouting, "apply"})
+		found := t.warnings([]check.Check{check.PolicyRouting, check.Apply})
 		if len(found) == 0 {
 			found = append(found, t.collision(cause))
 		}
@@ -131,7 +134,7 @@ func (t *tracer) absentPeers(addr netip.Addr) (found []finding.Finding) {
 			continue
 		}
 		f := finding.Finding{
-			Check:   "attachment-down",
+			Check:   check.AttachmentDown,
 			Cause:   fmt.Sprintf("no gateway announces a prefix with %v: %s announces %v only while the attached peer with that prefix is connected", addr, nameOf(r), r.Attached[at].Prefix),
 			Fix:     "connect that peer; the status of its gateway shows the peer's state",
 			Command: "meshd status",
@@ -151,7 +154,7 @@ func (t *tracer) exitFaults() []finding.Finding {
 		return t.cfg.Reconciler.ExitFaults()
 	}
 	return []finding.Finding{{
-		Check: "exit", Fix: "give " + exit.Name + " that default route, or choose another exit node",
+		Check: check.Exit, Fix: "give " + exit.Name + " that default route, or choose another exit node",
 		Cause: fmt.Sprintf("the exit node %s does not take packets for %v: its gateway has no default route for this address family",
 			t.cfg.Reconciler.ActiveExitNode(), t.Flow.To),
 	}}
@@ -161,7 +164,7 @@ func (t *tracer) exitFaults() []finding.Finding {
 // overrides the mesh's route and may be deleted, the finding has the command for that.
 func (t *tracer) collision(cause string) finding.Finding {
 	f := finding.Finding{
-		Check: "route-collision", Cause: cause,
+		Check: check.RouteCollision, Cause: cause,
 		Fix: fmt.Sprintf("see ip route get %v, meshd routes and \"accept:\"; if two networks have these addresses, renumber one, or map both (docs/overlapping-lans.md)", t.Flow.To),
 	}
 	r, ok := t.cfg.Host.Facts().Overrides(t.Flow.To, t.prefix)

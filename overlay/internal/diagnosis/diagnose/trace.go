@@ -8,12 +8,12 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 	"github.com/planetmesh/planetmesh/internal/system/netcopy"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/flowtrace"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
-	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
 )
 
 // Stage is one step of a packet towards its destination. overlay.Stage documents the fields.
@@ -133,7 +133,7 @@ func (t *tracer) stopsAt(gatewayStage, lanStage string, findings []finding.Findi
 	}
 	warning := findings[at]
 	stage, where := gatewayStage, ""
-	if lanFixes[warning.Check] != "" && lanStage != gatewayStage {
+	if slices.Contains(lanChecks, warning.Check) && lanStage != gatewayStage {
 		stage, where = lanStage, " or in its LAN"
 	}
 	t.addStage(stage, failed, "%s", warning.Check)
@@ -141,7 +141,7 @@ func (t *tracer) stopsAt(gatewayStage, lanStage string, findings []finding.Findi
 	last.Text = "the flow stops at " + last.Machine + where + ": " + last.Text
 	// If this gateway stops the flow and the finding has no command, add the status warnings about forwarding, which may
 	// have a command.
-	lacksCommand := warning.Check == checkRouting || (warning.Check == checkFirewallRule && warning.Command == "")
+	lacksCommand := warning.Check == check.Routing || (warning.Check == check.FirewallRule && warning.Command == "")
 	if last.Machine == t.name() && lacksCommand {
 		t.add(t.warnings(blockingChecks)...)
 	}
@@ -150,10 +150,10 @@ func (t *tracer) stopsAt(gatewayStage, lanStage string, findings []finding.Findi
 
 // warnings is Service.warnings without the sysctl command that sets the reverse path filter to loose mode. That command
 // would admit more than the traced flow, on a whole interface.
-func (t *tracer) warnings(checks []string) []finding.Finding {
+func (t *tracer) warnings(checks []check.Check) []finding.Finding {
 	all := t.Service.warnings(checks)
 	for i, f := range all {
-		if f.Check == router.CheckReversePath && strings.HasPrefix(f.Command, "sysctl") {
+		if f.Check == check.RPFilter && strings.HasPrefix(f.Command, "sysctl") {
 			all[i].Command = ""
 		}
 	}
@@ -213,7 +213,7 @@ func (t *tracer) destinationStage(stage string) bool {
 		return t.addStage(stage, passed, "%v answers", to)
 	case netcopy.IsRefused(t.replyErr):
 		t.addStage(stage, unknown, "the flow is refused, and no gateway has seen by whom")
-		t.add(newFinding(checkPortClosed, "%v, or a firewall on the way, refuses connections to TCP port %d", to, t.Flow.Port))
+		t.add(newFinding(check.PortClosed, "%v, or a firewall on the way, refuses connections to TCP port %d", to, t.Flow.Port))
 	case errors.Is(t.replyErr, errors.ErrUnsupported):
 		t.addStage(stage, unknown, "not tested: this gateway cannot send such packets; without device tun, give a TCP port with --port")
 	case t.Flow.Protocol == "udp":
@@ -221,7 +221,7 @@ func (t *tracer) destinationStage(stage string) bool {
 	default:
 		t.addStage(stage, unknown, "no reply comes back, and where the packets stop was not seen")
 		if !slices.ContainsFunc(t.Findings, isWarning) {
-			t.add(newFinding(checkNoAnswer, "%v does not answer, and no gateway has seen where the flow stops", to))
+			t.add(newFinding(check.NoAnswer, "%v does not answer, and no gateway has seen where the flow stops", to))
 		}
 	}
 	return false

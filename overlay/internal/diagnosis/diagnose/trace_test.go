@@ -6,12 +6,15 @@ import (
 	"fmt"
 	"net/netip"
 	"reflect"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check/checktest"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/flowtrace"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/fw"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
@@ -71,8 +74,9 @@ func TestTraceNamesMachineAndStage(t *testing.T) {
 		{"the MSS avoids a lower MTU", "tcp", func(m []*gateway) {
 			m[1].hostMTU, m[1].alter = 1300, func(f *flowtrace.Fates) { f[flowtrace.Reply].First.MSS = 1260 }
 		}, "", ""},
-		{"a warning about the path", "tcp", func(m []*gateway) { m[1].Report.Warn("lossy path/gw2", "the path to gw2 loses 9%") }, "", "lossy-path"},
-		{"a warning that does not stop the flow", "tcp", func(m []*gateway) { m[2].Report.Warn("foreign firewall", "x") }, "", ""},
+		{"a warning about the path", "tcp", func(m []*gateway) { m[1].Report.Scope("gw2").Warn(check.BlockedPath, "the path to gw2 loses 9%") },
+			"", "blocked-path"},
+		{"a warning that does not stop the flow", "tcp", func(m []*gateway) { m[2].Report.Warn(check.ForeignFirewall, "x") }, "", ""},
 		{"a rule here", "tcp", func(m []*gateway) { m[1].alter = stopsIn(flowtrace.Request, fw.Forward, false, forwardRule) },
 			"forwarding failed gw1", "firewall-rule iptables -t filter -I FORWARD -s 10.1.0.2/32 -d 10.2.0.9 -p tcp --dport 22 -j ACCEPT"},
 		{"a rule here drops the reply", "tcp", func(m []*gateway) { m[1].alter = stopsIn(flowtrace.Reply, fw.Forward, false, forwardRule) },
@@ -119,7 +123,7 @@ func TestTraceNamesMachineAndStage(t *testing.T) {
 
 		{"a warning of a gateway without a packet socket", "tcp", func(m []*gateway) {
 			m[1].alter, m[2].blind = noReply, true
-			m[2].Report.Warn("foreign firewall", "x")
+			m[2].Report.Warn(check.ForeignFirewall, "x")
 		}, unseen, "far-gateway gw2 meshd doctor"},
 		{"no reply behind a gateway without the operation", "tcp", func(m []*gateway) { m[1].alter, m[2].old = noReply, true }, unseen, "no-answer"},
 		{"no packet socket there", "tcp", func(m []*gateway) { m[1].alter, m[2].blind = noReply, true }, unseen, "no-answer"},
@@ -156,7 +160,7 @@ func TestAnswerOfTheFarGatewayItselfSaysNothingAboutItsLAN(t *testing.T) {
 					t.Errorf("to %v: stages %s, want %s", to, got, want)
 				}
 			}
-			m[2].Report.Warn("foreign firewall", "x")
+			m[2].Report.Warn(check.ForeignFirewall, "x")
 		}
 	})
 }
@@ -225,10 +229,10 @@ func TestObservationsForPeersAreBounded(t *testing.T) {
 
 func TestTextOfAFarGatewayIsNeverShownAsAFix(t *testing.T) {
 	const text = "$(reboot)"
-	returnRoute := []peerapi.Observed{{Check: checkReturnRoute, Cause: "x\x1b[2J"}}
+	returnRoute := []peerapi.Observed{{Check: check.ReturnRoute, Cause: "x\x1b[2J"}}
 	for _, forged := range []peerapi.Trace{
 		{Blocked: true, Checks: []string{text, "forwarding"}},
-		{Arrived: true, Findings: []peerapi.Observed{{Check: text, Cause: text}}},
+		{Arrived: true, Findings: []peerapi.Observed{{Check: checktest.Named(text), Cause: text}}},
 		{Arrived: true, Findings: returnRoute, NextHop: addr("fe80::1%" + text)},
 		{Arrived: true, Findings: returnRoute, NextHop: addr("192.0.2.66")}, // not its own
 	} {
@@ -254,7 +258,8 @@ func TestFlowInTheNameOfAHostSaysNothingAboutItsFirewall(t *testing.T) {
 
 func TestDeadNextHopIsNotBlamedOnTheHost(t *testing.T) {
 	n := neighbour{Host: flowtrace.Host{Addr: addr("10.2.0.9"), Hop: addr("10.2.1.254"), Link: "lan0"}}
-	if f := newMesh(t)[2].service.explainHost(n, flowtrace.Answers{Sent: true}, false, true); f.Check != checkNextHop || gatewayFixes[f.Check] == "" {
+	if f := newMesh(t)[2].service.explainHost(n, flowtrace.Answers{Sent: true}, false, true); f.Check != check.NextHop ||
+		!slices.Contains(gatewayChecks, f.Check) {
 		t.Errorf("%+v", f)
 	}
 }
@@ -306,7 +311,7 @@ func TestAttachedPeerWithoutARouteGetsNoAdviceForALAN(t *testing.T) {
 		g.attached = attachedClient
 		g.answers = &flowtrace.Answers{Sent: true, Own: true}
 		got := g.service.Trace(t.Context(), peerapi.Flow{From: addr("10.1.0.2"), To: addr("10.2.0.9"), Protocol: "tcp", Port: 22})
-		if summary(got.Result) != checkReturnRoute || got.Findings[0].Fix != fixAttachedRoutes {
+		if summary(got.Result) != check.ReturnRoute.String() || got.Findings[0].Fix != fixAttachedRoutes {
 			t.Errorf("%+v", got)
 		}
 	})
@@ -348,10 +353,10 @@ func TestSilentAttachedPeerOfAnotherGatewayIsTracedThere(t *testing.T) {
 	s := newMesh(t)[2].service
 	trace := tracer{Service: s, far: s.ownRecord()}
 	trace.far.Attached = []record.Attached{{Prefix: netip.MustParsePrefix("10.2.8.0/24"), Connected: true}}
-	trace.farTrace.Findings = []peerapi.Observed{{Check: checkNoAnswer}}
+	trace.farTrace.Findings = []peerapi.Observed{{Check: check.NoAnswer}}
 	for to, want := range map[string]string{"10.2.8.2": "meshd doctor --from 10.1.0.2 --to 10.2.8.2", "10.2.0.9": ""} {
 		trace.Flow = peerapi.Flow{From: addr("10.1.0.2"), To: addr(to)}
-		if got := trace.farFindings(lanFixes)[0].Command; got != want {
+		if got := trace.farFindings(lanChecks)[0].Command; got != want {
 			t.Errorf("%s: got %q, want %q", to, got, want)
 		}
 	}

@@ -18,6 +18,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
@@ -47,7 +48,7 @@ const (
 
 // aboutPeers are the checks that many gateways report at once about another gateway. They do not count for HasWarnings,
 // because one failed gateway would otherwise set the flag of all those gateways.
-var aboutPeers = []string{"peer-down", "peer-stopped", "silent-gateways", "route-conflict", "fork"}
+var aboutPeers = []check.Check{check.PeerDown, check.PeerStopped, check.SilentGateways, check.RouteConflict, check.Fork}
 
 // Config has the dependencies of a Service.
 type Config struct {
@@ -172,7 +173,7 @@ func bounded(all []finding.Finding) (out []finding.Finding) {
 	for _, notes := range []bool{false, true} {
 		for _, f := range all {
 			if f.Note == notes && len(out) < maxFindings {
-				out = append(out, finding.Finding{Check: clean(f.Check), Note: f.Note, Cause: clean(f.Cause), Fix: clean(f.Fix)})
+				out = append(out, finding.Finding{Check: f.Check, Note: f.Note, Cause: clean(f.Cause), Fix: clean(f.Fix)})
 			}
 		}
 	}

@@ -8,6 +8,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check/checktest"
 	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
@@ -17,8 +19,10 @@ import (
 
 func TestFindingsOfAPeerAreBoundedPrintableAndHaveNoCommand(t *testing.T) {
 	notes := slices.Repeat([]finding.Finding{{Note: true}}, 2*maxFindings)
-	got := bounded(append(notes, finding.Finding{Check: "a\x1b[2J", Cause: strings.Repeat("x", 2*maxText), Fix: "b\nc", Command: "reboot", Host: "gw-1"}))
-	if want := (finding.Finding{Check: "a?[2J", Cause: strings.Repeat("x", maxText), Fix: "b?c"}); len(got) != maxFindings || got[0] != want {
+	got := bounded(append(notes,
+		finding.Finding{Check: checktest.Named("a\x1b[2J"), Cause: strings.Repeat("x", 2*maxText), Fix: "b\nc", Command: "reboot", Host: "gw-1"}))
+	if want := (finding.Finding{Check: checktest.Named("a?[2J"), Cause: strings.Repeat("x", maxText), Fix: "b?c"}); len(got) != maxFindings ||
+		got[0] != want {
 		t.Errorf("got %d findings, first %+v", len(got), got[0])
 	}
 }
@@ -53,7 +57,7 @@ func TestIdleGatewaySamplesRarelyUntilAComponentWarns(t *testing.T) {
 		if got := samples.Load(); got != 10 {
 			t.Errorf("%d samples, want 10", got)
 		}
-		l.Report.Warn("disk", "the disk is full")
+		l.Report.Warn(check.Disk, "the disk is full")
 		time.Sleep(2 * samplePause)
 		if !s.HasWarnings() {
 			t.Error("the warning is not shared after two samples")

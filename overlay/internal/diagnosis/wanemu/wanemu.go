@@ -20,6 +20,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/impair"
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/link"
@@ -227,7 +228,7 @@ func (s *Service) applyLocked(rules map[string]rule) (err error) {
 		s.cfg.Reconciler.Trigger()
 	}
 	s.rules = rules
-	s.cfg.Report.Set("impair", warning...)
+	s.cfg.Report.Set(check.Impair, warning...)
 	return err
 }
 

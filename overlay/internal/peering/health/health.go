@@ -16,6 +16,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/wgdev"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
@@ -142,8 +143,8 @@ func (m *Monitor) updateWarnings(id trust.GatewayID, p path.Path) {
 		text = fmt.Sprintf("the preferred path to gateway %s drops WireGuard packets, although probes pass, so traffic takes another path; "+
 			"fix: allow WireGuard and large datagrams between the sites", m.cfg.Registry.NameOf(id))
 	}
-	m.cfg.Report.Warn("blocked-path/"+id.Short(), text)
-	m.cfg.Report.Warn("duplicate identity/"+id.Short(), duplicate)
+	m.cfg.Report.Scope(id.Short()).Warn(check.BlockedPath, text)
+	m.cfg.Report.Scope(id.Short()).Warn(check.DuplicateIdentity, duplicate)
 }
 
 // Run reads the counters of the device while peers are in use, until ctx ends.

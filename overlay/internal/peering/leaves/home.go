@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
@@ -90,11 +91,11 @@ func (s *Service) afterOutage() bool {
 func (s *Service) checkLeaf() {
 	switch {
 	case len(s.Homes()) > 0 || time.Since(s.started) < 2*attachTimeout: // A leaf that has just started gets time to attach.
-		s.cfg.Report.Warn("leaf", "")
+		s.cfg.Report.Warn(check.Leaf, "")
 	case s.cutOff():
-		s.cfg.Report.WarnIf("leaf", "all sessions with other members are closed", errCutOff)
+		s.cfg.Report.WarnIf(check.Leaf, "all sessions with other members are closed", errCutOff)
 	default:
-		s.cfg.Report.WarnIf("leaf", "no new session can be opened, and the others end within "+StaleAfter.String(), errCutOff)
+		s.cfg.Report.WarnIf(check.Leaf, "no new session can be opened, and the others end within "+StaleAfter.String(), errCutOff)
 	}
 	s.switchMu.Lock()
 	defer s.switchMu.Unlock()

@@ -5,6 +5,7 @@ import (
 	"net/netip"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/planet"
 )
 
@@ -172,9 +173,9 @@ type Trace struct {
 // Observed is a finding about an observed flow. Unlike a local finding, it has no text that says how to fix the problem,
 // so that no peer can suggest a command to the operator.
 type Observed struct {
-	Check string `json:"check"`
-	Note  bool   `json:"note,omitempty"`
-	Cause string `json:"cause"`
+	Check check.Check `json:"check"`
+	Note  bool        `json:"note,omitempty"`
+	Cause string      `json:"cause"`
 }
 
 // Cell is the state of the path from the answering gateway to one destination, which is a gateway or a host. It is the

@@ -12,6 +12,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/lpm"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
@@ -265,7 +266,7 @@ func (g *Registry) loadHistory() {
 	var members []*Member
 	if err := state.LoadJSON(g.self.Store, fileHistory, &members); err != nil {
 		members = nil
-		g.report.Warn("history", fmt.Sprintf("the names and prefixes of former members are lost: %v", err))
+		g.report.Warn(check.History, fmt.Sprintf("the names and prefixes of former members are lost: %v", err))
 	}
 	h := &g.history
 	h.departed = make(map[memberName]*Member)

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 	"github.com/planetmesh/planetmesh/internal/text/textfmt"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
@@ -35,7 +36,7 @@ func (g *Registry) WarnOfOldGateways() {
 			Fix:   oldGatewayFix,
 		})
 	}
-	g.report.Set("old gateway", found...)
+	g.report.Set(check.OldGateway, found...)
 }
 
 // oldGateways lists the names of the other members that lack an ability, and for which concerned is true.

@@ -3,6 +3,7 @@ package policydb
 import (
 	"fmt"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
 )
@@ -27,10 +28,10 @@ func (s *Store) audit(p *Policy) {
 	s.cfg.Report.Audit(telemetry.Policy, p.By, "", "its policy of %s with %d rules is in effect here (SHA-256 %s)%s",
 		formatTime(p.Time), len(p.Rules)-len(p.Boundary.Rules(organisation)), p.Boundary.Digest(p.Source, organisation), boundary)
 	if p.Conflict == "" {
-		s.cfg.Report.Set("policy conflict")
+		s.cfg.Report.Set(check.PolicyConflict)
 		return
 	}
 	s.cfg.Report.Audit(telemetry.Policy, p.By, "", "%s", p.Conflict)
 	const fix = "merge both changes, and run meshd apply or meshd policy set"
-	s.cfg.Report.Set("policy conflict", finding.Finding{Cause: p.Conflict, Fix: fix})
+	s.cfg.Report.Set(check.PolicyConflict, finding.Finding{Cause: p.Conflict, Fix: fix})
 }

@@ -11,6 +11,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/autorate"
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/egress"
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/link"
@@ -34,8 +35,6 @@ const (
 	idleTime = 30 * time.Second
 	// warningTime is how long the warning outlasts the bufferbloat, so that an operator who looks later finds it.
 	warningTime = 10 * time.Minute
-
-	warningCause = "bufferbloat"
 )
 
 // Config is what New needs.
@@ -248,11 +247,12 @@ func (s *Service) warnLocked(peer trust.GatewayID, b autorate.Bloat) {
 	if s.setting.Upload > 0 {
 		fix = "lower shaping.upload in meshd.yaml, or set it to auto"
 	}
-	s.cfg.Report.Warn(warningCause, fmt.Sprintf("bufferbloat: the latency to gateway %s rose by %v while this gateway sent %.1f Mbit/s to it; fix: %s",
-		s.cfg.Registry.NameOf(peer), b.Delay.Round(time.Millisecond), float64(b.Rate)/1e6, fix))
+	s.cfg.Report.Warn(check.Bufferbloat,
+		fmt.Sprintf("bufferbloat: the latency to gateway %s rose by %v while this gateway sent %.1f Mbit/s to it; fix: %s",
+			s.cfg.Registry.NameOf(peer), b.Delay.Round(time.Millisecond), float64(b.Rate)/1e6, fix))
 }
 
 func (s *Service) clearWarningLocked() {
 	s.warned = false
-	s.cfg.Report.Warn(warningCause, "")
+	s.cfg.Report.Warn(check.Bufferbloat, "")
 }

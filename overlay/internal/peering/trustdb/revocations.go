@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/wire"
@@ -128,7 +129,8 @@ func (v *Revocations) addRevocationOrEpoch(raw []byte) (fresh bool, err error) {
 		v.report.Log.Warn("root CA key replaced with the recovery secret", "epoch", v.self.Root.Epoch())
 		v.report.Audit(telemetry.Recovered, "", "", "authority %d is the root CA from now on", v.self.Root.Epoch())
 	} else if errors.Is(err, trust.ErrFork) {
-		v.report.Warn("fork", "meshd recover ran twice with one secret, and the mesh is split: the gateways of one part must join the other with tickets")
+		v.report.Warn(check.Fork,
+			"meshd recover ran twice with one secret, and the mesh is split: the gateways of one part must join the other with tickets")
 	}
 	return fresh, err
 }

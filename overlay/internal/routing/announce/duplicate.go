@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
@@ -101,7 +102,7 @@ func (p *Publisher) duplicateTimer() <-chan time.Time {
 	next := p.duplicate.next()
 	p.mu.Unlock()
 	if gone {
-		p.cfg.Report.Warn("duplicate identity", "")
+		p.cfg.Report.Warn(check.DuplicateIdentity, "")
 		p.cfg.Report.Log.Info("no other machine uses this gateway's keys any more")
 	}
 	if next.IsZero() {
@@ -137,7 +138,7 @@ func (p *Publisher) Supersede(r *record.Record) {
 	if clone {
 		if !hadClone {
 			c := self.Certificate()
-			report.Warn("duplicate identity", duplicateWarning)
+			report.Warn(check.DuplicateIdentity, duplicateWarning)
 			report.Emit(telemetry.Event{Kind: telemetry.Duplicate, Gateway: c.Gateway, Site: c.Site, Text: duplicateWarning})
 		}
 		p.Trigger() // Run sets its timer again
@@ -145,7 +146,7 @@ func (p *Publisher) Supersede(r *record.Record) {
 	}
 	report.Log.Warn("a peer has a newer record of this gateway", "sequence", r.Sequence)
 	if err := p.Publish(); err != nil {
-		report.Warn("publish", err.Error())
+		report.Warn(check.Publish, err.Error())
 		p.Trigger() // Run retries
 	}
 }

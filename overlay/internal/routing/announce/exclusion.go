@@ -1,6 +1,7 @@
 package announce
 
 import (
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
 )
@@ -54,7 +55,7 @@ func (p *Publisher) CheckMembership() {
 		p.cfg.Report.Audit(kind, c.Gateway, c.Site, "this gateway was %s", why)
 		why = "this gateway was " + why + ", and announces nothing"
 	}
-	p.cfg.Report.Warn("membership", why)
+	p.cfg.Report.Warn(check.Membership, why)
 	p.Trigger()
 	if exclusion == Removed {
 		p.removed.Fire()

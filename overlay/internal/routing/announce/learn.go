@@ -5,6 +5,7 @@ import (
 	"net/netip"
 	"slices"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
@@ -21,7 +22,7 @@ func (p *Publisher) Learn(within func(p netip.Prefix, limit int) []netip.Prefix)
 			Fix:   "summarise them at the site's router, or list their aggregates in announce",
 		})
 	}
-	p.cfg.Report.Set("learned-routes", warnings...)
+	p.cfg.Report.Set(check.LearnedRoutes, warnings...)
 	// One route anywhere in the grant shows that the routing daemon works (see LacksLearnedRoutes).
 	foundAny := slices.ContainsFunc(p.cfg.Self.Granted(), func(g netip.Prefix) bool { return len(within(g, 1)) > 0 })
 	p.mu.Lock()

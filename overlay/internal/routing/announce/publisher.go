@@ -18,6 +18,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/link"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
@@ -172,7 +173,7 @@ func (p *Publisher) Run(ctx context.Context) error {
 				pause = loop.Retry
 				p.Trigger()
 			}
-			p.cfg.Report.WarnIf("publish", "this gateway's record cannot be updated", err)
+			p.cfg.Report.WarnIf(check.Publish, "this gateway's record cannot be updated", err)
 			if !loop.Sleep(ctx, pause) {
 				return nil
 			}

@@ -21,6 +21,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/netmap"
@@ -152,7 +153,7 @@ func (s *Service) Run(ctx context.Context) error {
 		began := time.Now()
 		often, err := s.syncOnce(ctx)
 		err = errors.Join(err, s.loosenMapped())
-		s.cfg.Report.WarnIf("conntrack sync", "connections through the gateways of this site may stall after a failover", err)
+		s.cfg.Report.WarnIf(check.ConntrackSync, "connections through the gateways of this site may stall after a failover", err)
 		pause := min(max(interval, pauseFactor*time.Since(began)), maxInterval)
 		if !often {
 			pause = maxInterval

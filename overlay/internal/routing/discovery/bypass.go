@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
@@ -37,7 +38,8 @@ func (s *Service) UpdateBypass(ctx context.Context) {
 		s.cfg.Listener.BypassChanged()
 		s.seedsChanged.Fire() // more seeds may be usable
 	}
-	s.cfg.Report.WarnIf("bypass routes", "gateways with an endpoint inside a prefix of the mesh may be unreachable; fix: ip route add THEIR-ADDRESS via ROUTER", err)
+	s.cfg.Report.WarnIf(check.BypassRoutes,
+		"gateways with an endpoint inside a prefix of the mesh may be unreachable; fix: ip route add THEIR-ADDRESS via ROUTER", err)
 }
 
 // probeRerouted updates and probes the candidates of each peer that has an endpoint for which rerouted is true.

@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 )
@@ -179,7 +180,7 @@ func (s *Service) refreshName(ctx context.Context, n *hostName) {
 	if n.seed {
 		key = "seeds"
 	}
-	s.cfg.Report.WarnIf("dns/"+key+" "+n.text, key+": the host name in "+n.text+" is of no use now", err)
+	s.cfg.Report.Scope(key+" "+n.text).WarnIf(check.DNS, key+": the host name in "+n.text+" is of no use now", err)
 	switch {
 	case changed && n.seed:
 		for _, r := range s.cfg.Registry.All() {

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
@@ -57,7 +58,7 @@ func (s *Service) unreachableWithNames() []*record.Record {
 func (s *Service) resolvePeers(ctx context.Context, lookups *sync.WaitGroup) {
 	records := s.unreachableWithNames()
 	names, count := s.resolver.setPeers(records)
-	s.cfg.Report.WarnIf("dns/peers", "the host name of an unreachable gateway is of no use now", s.resolver.firstFailure(records))
+	s.cfg.Report.Scope("peers").WarnIf(check.DNS, "the host name of an unreachable gateway is of no use now", s.resolver.firstFailure(records))
 	for _, r := range records {
 		pause := slowLookupPause
 		if s.recentlyLost(r) {

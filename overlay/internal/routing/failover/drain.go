@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
@@ -119,10 +120,10 @@ func (s *Site) announceDrained(drained bool) (err error) {
 func (s *Site) markDrained(drained bool) {
 	s.cfg.LANs.SetDrained(drained)
 	if !drained {
-		s.cfg.Report.Set("drained")
+		s.cfg.Report.Set(check.Drained)
 		return
 	}
-	s.cfg.Report.Set("drained", finding.Finding{
+	s.cfg.Report.Set(check.Drained, finding.Finding{
 		Cause:   "this gateway is drained: the other gateways of its site are preferred",
 		Command: "meshd drain --undo",
 	})

@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/via"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
@@ -23,10 +24,6 @@ const (
 	tlsAfter = time.Second
 	// listenRetry is the pause after the TCP port could not be opened, as when it is in use.
 	listenRetry = 30 * time.Second
-
-	// The checks that say why TLS does not work. meshd status shows their fix as the next step.
-	checkProxy        = "http-proxy"
-	checkRelayAddress = "relay-address"
 )
 
 // TLSPort returns the TCP port on which this gateway accepts peers now, or 0.
@@ -46,11 +43,12 @@ func (i *Introducer) RunTLSListener(ctx context.Context) error {
 	case i.cfg.TLSPort == 0:
 		return nil
 	case !i.cfg.Port.HasTLS():
-		report.Warn("tls", "relayTLS has no effect: this program has a network of its own")
+		report.Warn(check.TLS, "relayTLS has no effect: this program has a network of its own")
 		return nil
 	}
 	for !i.cfg.Publisher.Relays() { // an issuer can grant the role at any time
-		report.Warn("tls", "relayTLS has no effect: this gateway may not relay; fix: relay: auto, and on an issuer: meshd grants add GATEWAY --relay")
+		report.Warn(check.TLS,
+			"relayTLS has no effect: this gateway may not relay; fix: relay: auto, and on an issuer: meshd grants add GATEWAY --relay")
 		if !loop.Sleep(ctx, loop.Retry) {
 			return nil
 		}
@@ -58,7 +56,7 @@ func (i *Introducer) RunTLSListener(ctx context.Context) error {
 	for {
 		l, err := new(net.ListenConfig).Listen(ctx, "tcp", ":"+strconv.Itoa(int(i.cfg.TLSPort)))
 		if err == nil {
-			report.Warn("tls", "")
+			report.Warn(check.TLS, "")
 			i.listening.Store(true)
 			i.cfg.Publisher.Trigger() // The next record announces the TCP port.
 			err = i.cfg.Port.ServeTLS(ctx, l)
@@ -67,7 +65,9 @@ func (i *Introducer) RunTLSListener(ctx context.Context) error {
 		if ctx.Err() != nil {
 			return nil
 		}
-		report.Warn("tls", fmt.Sprintf("sites that block UDP cannot connect over TLS: %v; fix: stop the process that uses TCP port %d, or set relayTLS to another one", err, i.cfg.TLSPort))
+		report.Warn(check.TLS,
+			fmt.Sprintf("sites that block UDP cannot connect over TLS: %v; fix: stop the process that uses TCP port %d, or set relayTLS to "+
+				"another one", err, i.cfg.TLSPort))
 		if !loop.Sleep(ctx, listenRetry) {
 			return nil
 		}
@@ -79,15 +79,15 @@ func (i *Introducer) RunTLS(ctx context.Context) error {
 	var metered meteredRounds
 	for wait := tlsAfter; i.cfg.Activity.Sleep(ctx, wait); wait = min(2*wait, maxPause) {
 		if !i.cfg.Prober.NeedsTLS() { // UDP works, so the findings about TLS are cleared.
-			i.cfg.Report.Set(checkProxy)
-			i.cfg.Report.Set(checkRelayAddress)
+			i.cfg.Report.Set(check.HTTPProxy)
+			i.cfg.Report.Set(check.RelayAddress)
 			wait = loop.Coarse(2*tlsAfter) / 2 // The loop doubles wait, so the next check follows in about 2*tlsAfter.
 			continue
 		}
 		dialAll(ctx, metered.filter(i, wait, i.unreachableTLS()), i.introduce)
-		i.cfg.Report.Set(checkProxy, i.proxyFindings()...)
+		i.cfg.Report.Set(check.HTTPProxy, i.proxyFindings()...)
 		if wait > tlsAfter { // the relays have had the time to answer
-			i.cfg.Report.Set(checkRelayAddress, i.refusedAddresses()...)
+			i.cfg.Report.Set(check.RelayAddress, i.refusedAddresses()...)
 		}
 	}
 	return nil

@@ -8,6 +8,7 @@ import (
 
 	"github.com/miekg/dns"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
@@ -173,9 +174,11 @@ func (s *Service) buildDomains(version domainVersion) *domainTable {
 			}
 		}
 	}
-	s.cfg.Report.Set("domain conflict", summarise("", conflicts, "let an issuer withdraw one of the grants, or list the domain with its organisation in accept")...)
-	s.cfg.Report.Set("risky import/domains", summarise("domains of other organisations take queries that may not be meant for the mesh: ", risks,
-		"list the domains to import in accept, or set strict: true")...)
+	s.cfg.Report.Set(check.DomainConflict,
+		summarise("", conflicts, "let an issuer withdraw one of the grants, or list the domain with its organisation in accept")...)
+	s.cfg.Report.Scope("domains").Set(check.RiskyImport,
+		summarise("domains of other organisations take queries that may not be meant for the mesh: ", risks,
+			"list the domains to import in accept, or set strict: true")...)
 	return t
 }
 
@@ -254,7 +257,7 @@ func (s *Service) checkDomains() {
 			})
 		}
 	}
-	s.cfg.Report.Set("dns domain", found...)
+	s.cfg.Report.Set(check.DNSDomain, found...)
 }
 
 // domainFilter says which domains of other sites this gateway imports.

@@ -8,6 +8,7 @@ import (
 
 	"github.com/miekg/dns"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 )
@@ -68,7 +69,7 @@ func (s *Service) checkExits(ctx context.Context) (failing bool) {
 			found = append(found, a.failure.finding(g, otherZone))
 		}
 	}
-	s.cfg.Report.Set("dns server/exit", found...)
+	s.cfg.Report.Scope("exit").Set(check.DNSServer, found...)
 	return len(found) > 0
 }
 

@@ -6,6 +6,7 @@ import (
 
 	"github.com/miekg/dns"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 )
@@ -62,7 +63,7 @@ func (f failure) finding(g *record.Record, kind zoneKind) finding.Finding {
 		key = "dns.upstream"
 	}
 	correct := fmt.Sprintf(", or correct %s on %s", key, c.Gateway)
-	out := finding.Finding{Check: "dns-server", Fix: "run meshd doctor on " + c.Gateway}
+	out := finding.Finding{Check: check.DNSServer, Fix: "run meshd doctor on " + c.Gateway}
 	switch f {
 	case serverSilent:
 		out.Cause = server + " does not answer " + c.Gateway
@@ -74,11 +75,11 @@ func (f failure) finding(g *record.Record, kind zoneKind) finding.Finding {
 		out.Cause = server + " answers " + c.Gateway + " with an error"
 		out.Fix = "read the log of the server" + correct
 	case gatewaySilent:
-		out.Check = "dns-gateway"
+		out.Check = check.DNSGateway
 		out.Cause = gateway + " is down or does not answer"
 		out.Fix = "run meshd doctor --to " + c.Gateway
 	case notServed:
-		out.Check = "dns-gateway"
+		out.Check = check.DNSGateway
 		out.Cause = gateway + " is not configured to resolve the name for this member"
 	default:
 		out.Cause = gateway + " is up, but has no answer from " + server

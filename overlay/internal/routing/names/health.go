@@ -10,6 +10,7 @@ import (
 
 	"github.com/miekg/dns"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 )
 
@@ -106,7 +107,7 @@ func (s *Service) checkServers(ctx context.Context) (failing bool) {
 	s.mu.Lock()
 	s.probed = probed
 	s.mu.Unlock()
-	s.cfg.Report.Set("dns server", slices.Compact(found)...)
+	s.cfg.Report.Set(check.DNSServer, slices.Compact(found)...)
 	return len(found) > 0
 }
 

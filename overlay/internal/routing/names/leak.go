@@ -8,6 +8,7 @@ import (
 
 	"github.com/miekg/dns"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 )
 
@@ -49,12 +50,12 @@ func (s *Service) checkLeak(ctx context.Context, servers []netip.AddrPort) {
 		s.leakProbe.Store(probe)
 		a := exchange(ctx, server, question{name: probe.name, qtype: dns.TypeA})
 		if isFinal(a.rcode) && !probe.arrived.Load() {
-			s.cfg.Report.Set("dns leak", finding.Finding{
+			s.cfg.Report.Set(check.DNSLeak, finding.Finding{
 				Cause: fmt.Sprintf("the DNS server on %v of this host does not send names of the internet to meshd, so its queries can bypass the exit node", server),
 				Fix:   "set dns.listen to 127.0.0.1:1053, let that server forward all names there (dnsmasq: no-resolv and server=127.0.0.1#1053), and run meshd reload",
 			})
 			return
 		}
 	}
-	s.cfg.Report.Set("dns leak")
+	s.cfg.Report.Set(check.DNSLeak)
 }

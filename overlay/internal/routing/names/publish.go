@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 	"github.com/planetmesh/planetmesh/internal/text/textfmt"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
@@ -112,7 +113,7 @@ func (s *Service) published() *zone {
 			hosts = append(hosts, h)
 		}
 	}
-	s.cfg.Report.Set("names",
+	s.cfg.Report.Set(check.Names,
 		summarise("some names are not published: ", omitted, "correct or remove them; a site names only its own hosts")...)
 	s.recheck.Fire() // a new certificate may have other domains
 	if z := newZone(hosts, len(s.settings.Servers) > 0); z.digest != s.own.digest {

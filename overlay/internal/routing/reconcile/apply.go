@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/wgdev"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/fw"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/engine"
@@ -126,7 +127,7 @@ func (c *Reconciler) applyOnce(ctx context.Context) error {
 	}
 	c.publishSite(model)
 	c.publishExit(model, had.Exit, want.Exit)
-	c.cfg.Report.Set("gateways differ", c.differences(model)...)
+	c.cfg.Report.Set(check.GatewaysDiffer, c.differences(model)...)
 	c.cfg.Discovery.CheckRoaming()
 	if err != nil {
 		return fmt.Errorf("configure host: %w", err)

@@ -4,6 +4,7 @@ import (
 	"net/netip"
 	"strings"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/engine"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
@@ -95,5 +96,5 @@ func (c *Reconciler) publishExit(m *site.Model, had, exit engine.Exit) {
 		c.cfg.Report.Log.Info("exit changed", "site", c.ActiveExitNode(), "peer", exit.Name)
 	}
 	found := c.exitWarnings(m, exit)
-	c.cfg.Report.Set("exit", append(c.ExitFaults(), found...)...)
+	c.cfg.Report.Set(check.Exit, append(c.ExitFaults(), found...)...)
 }

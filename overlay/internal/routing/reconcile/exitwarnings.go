@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/engine"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
@@ -56,7 +57,7 @@ func (c *Reconciler) ExitFaults() (found []finding.Finding) {
 			continue
 		}
 		f := finding.Finding{
-			Check: "exit",
+			Check: check.Exit,
 			Cause: fmt.Sprintf("the internet is unreachable through the exit node %s: %v", c.cfg.ExitNodes[i], fault),
 			Fix:   c.exitFix(c.cfg.ExitNodes[i], fault),
 			Note:  exit.Available || time.Since(c.started) < adoptionTime, // at the start, the first probes are under way

@@ -8,6 +8,7 @@ import (
 
 	"github.com/miekg/dns"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 	"github.com/planetmesh/planetmesh/internal/text/textfmt"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/engine"
@@ -80,12 +81,12 @@ func (c *Reconciler) warnOfRisks(in engine.Inputs) {
 		}
 	}
 	if len(risks) == 0 {
-		c.cfg.Report.Set("risky import")
+		c.cfg.Report.Set(check.RiskyImport)
 		return
 	}
 	slices.Sort(risks)
 	risks = slices.Compact(risks)
-	c.cfg.Report.Set("risky import", finding.Finding{
+	c.cfg.Report.Set(check.RiskyImport, finding.Finding{
 		Cause: "grants of other organisations take traffic that may not be meant for the mesh: " +
 			textfmt.Abbreviate(risks, maxListed, "; ", "; "),
 		Fix: "list the prefixes to import in accept, or set strict: true",

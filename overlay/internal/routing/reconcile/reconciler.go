@@ -20,6 +20,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/wgdev"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/engine"
@@ -215,7 +216,7 @@ func (c *Reconciler) Run(ctx context.Context) error {
 		} else {
 			timeout = c.untilResync()
 		}
-		c.cfg.Report.Warn("apply", failure)
+		c.cfg.Report.Warn(check.Apply, failure)
 		lastFailure = failure
 		if c.cfg.Debounce == 0 {
 			c.pace.wait(ctx, c.cfg.Registry.Len())

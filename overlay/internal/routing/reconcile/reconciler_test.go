@@ -12,6 +12,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/wgdev"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
@@ -267,7 +268,8 @@ func TestUnavailableExitIsNoWarningDuringTheStart(t *testing.T) {
 	f.c.cfg.ExitNodes = []string{"two"}
 	for _, warns := range []bool{false, true} {
 		f.mustApply(t)
-		if got := slices.ContainsFunc(f.Report.Findings(), func(f finding.Finding) bool { return f.Check == "exit" && !f.Note }); got != warns {
+		if got := slices.ContainsFunc(f.Report.Findings(),
+			func(f finding.Finding) bool { return f.Check == check.Exit && !f.Note }); got != warns {
 			t.Errorf("findings %v, want a warning: %t", f.Report.Findings(), warns)
 		}
 		f.c.started = f.c.started.Add(-adoptionTime)

@@ -5,6 +5,7 @@ import (
 	"net/netip"
 	"slices"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/engine"
@@ -104,7 +105,7 @@ func (c *Reconciler) publishSite(m *site.Model) {
 			})
 		}
 	}
-	c.cfg.Report.Set("site", append(found, c.inactiveSources(m)...)...)
+	c.cfg.Report.Set(check.Site, append(found, c.inactiveSources(m)...)...)
 }
 
 // inactiveSources returns a warning for each prefix of a standalone member for which another member of the site is active.

@@ -5,6 +5,7 @@ import (
 	"net/netip"
 	"slices"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
@@ -42,7 +43,7 @@ func (h *kernel) followParents(want State) {
 	if want.Filter.Denies() { // otherwise no rule reads the denials
 		err = hostnet.Conntrack{}.FollowParents(want.verdicts(h.Facts()))
 	}
-	h.cfg.Report.WarnIf("firewall connections",
+	h.cfg.Report.WarnIf(check.FirewallConnections,
 		"flows that a conntrack helper has admitted, as for FTP, may outlast a deny rule; load the module nf_conntrack_netlink", err)
 	if err == nil {
 		h.parentsACL = want.Filter

@@ -9,25 +9,11 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/fw"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
-)
-
-// The names of the checks of the host. They are stable.
-const (
-	CheckFirewall      = "foreign-firewall"
-	CheckPolicyRouting = "policy-routing"
-	CheckForwarding    = "forwarding"
-	CheckReversePath   = "rp-filter"
-	CheckConntrack     = "conntrack"
-	CheckLANLink       = "lan"
-	CheckPort          = "udp-port-filtered"
-	CheckUplink        = "uplink-down"
-	CheckOverride      = "route-override"
-	CheckSource        = "source-address"
-	CheckUnannounced   = "unannounced-source"
 )
 
 // Check implements Host.
@@ -63,15 +49,15 @@ func (h *kernel) check() {
 	h.fw.checkPolicyRouting(onHost.Announced)
 	h.fw.checkPort(h.cfg.Port.LocalPort(), c.uplinks())
 	h.stale.revise(h.fw.generation())
-	report.Set(CheckMap, mapWarnings(h.cfg.Map, *want)...)
+	report.Set(check.Map, mapWarnings(h.cfg.Map, *want)...)
 	if h.cfg.KeepHost { // otherwise Apply enables forwarding, or returns why it cannot
-		report.Set(CheckForwarding, c.forwarding()...)
+		report.Set(check.Forwarding, c.forwarding()...)
 	}
-	report.Set(CheckForwarding+"/transit", c.transitLinks()...)
-	report.Set(CheckReversePath, c.reversePath()...)
-	report.Set(CheckConntrack, c.conntrack()...)
-	report.Set(CheckUplink, c.downUplinks()...)
-	report.Set(CheckOverride, c.overrides()...)
+	report.Scope("transit").Set(check.Forwarding, c.transitLinks()...)
+	report.Set(check.RPFilter, c.reversePath()...)
+	report.Set(check.Conntrack, c.conntrack()...)
+	report.Set(check.UplinkDown, c.downUplinks()...)
+	report.Set(check.RouteOverride, c.overrides()...)
 }
 
 // hostChecks finds the settings and routes of the host that keep packets from or to the mesh from passing. Each check only

@@ -11,6 +11,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/tcpreset"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
@@ -139,7 +140,7 @@ func (c *Connections) round(ctx context.Context, r *teardownRequest, table map[n
 		r.remaining = found
 		err = tcpreset.Probe(found)
 	}
-	c.report.WarnIf("teardown", "the hosts of this site keep their connections with members that have ended", err)
+	c.report.WarnIf(check.Teardown, "the hosts of this site keep their connections with members that have ended", err)
 	r.due = time.Now().Add(teardownPause << r.rounds)
 	r.rounds++
 	return len(r.remaining) == 0 || r.rounds == teardownRounds

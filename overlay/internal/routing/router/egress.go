@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/fw"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
@@ -24,7 +25,7 @@ import (
 //   - The packet is a reply from an address of the uplink that is not in the mesh (Addresses).
 
 // egressRules returns the rules that keep the unencrypted packets of the mesh off the uplinks. It also updates the findings
-// CheckBesideRouter and CheckPushedRoute. onHost are the facts without the mapping, and meshSides are the mesh sides of the
+// check.BesideRouter and check.PushedRoute. onHost are the facts without the mapping, and meshSides are the mesh sides of the
 // granted mappings.
 func (h *kernel) egressRules(want State, onHost hostnet.Facts, inSite siteRoutes, meshSides []netip.Prefix) fw.Egress {
 	facts := withoutAttached(onHost, want.Site.Attachments)
@@ -46,7 +47,7 @@ func (h *kernel) egressRules(want State, onHost hostnet.Facts, inSite siteRoutes
 	e.OnUplink = permittedOnUplinks(facts, e)
 	slices.SortFunc(e.OnUplink, func(a, b fw.Subnet) int { return cmp.Or(a.Prefix.Compare(b.Prefix), cmp.Compare(a.Link, b.Link)) })
 	e.Routed = routedPrivate(facts, e)
-	h.cfg.Report.Set(CheckPushedRoute, pushedWarnings(facts, e, want)...)
+	h.cfg.Report.Set(check.PushedRoute, pushedWarnings(facts, e, want)...)
 	for _, address := range hostAddresses(facts) {
 		if slices.Contains(e.Uplinks, address.Link) && !cidr.CoveredBy(address.Prefix, announced) {
 			e.Addresses = append(e.Addresses, address.Prefix)
@@ -134,7 +135,7 @@ func (h *kernel) noteBesideRouter(links []string, assumed bool) {
 				"on a server without a LAN, add an unreachable route for each announced prefix",
 		})
 	}
-	h.cfg.Report.Set(CheckBesideRouter, notes...)
+	h.cfg.Report.Set(check.BesideRouter, notes...)
 }
 
 // innerLinks returns fw.Egress.Inner, the interfaces through which packets of the mesh may leave. The rules treat every other
@@ -245,17 +246,3 @@ func pushedWarnings(facts hostnet.Facts, e fw.Egress, want State) (found []findi
 	}
 	return found
 }
-
-// The names of the findings about dropped packets. They are stable.
-const (
-	// CheckLeak says that all traffic of the site for other sites is routed to an uplink, and dropped there.
-	CheckLeak = "leak-blocked"
-	// CheckUnrouted says that packets from other sites have no route into this site.
-	CheckUnrouted = "lan-unrouted"
-	// CheckDiverted says that some packets for other sites are routed to an uplink, and dropped there.
-	CheckDiverted = "leak-dropped"
-	// CheckPushedRoute says that DHCP or a router advertisement leads packets for other sites to an uplink.
-	CheckPushedRoute = "pushed-route"
-	// CheckBesideRouter says that meshd assumes, without proof, that an uplink leads into the site.
-	CheckBesideRouter = "beside-router"
-)

@@ -11,9 +11,6 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
 )
 
-// CheckExitSource names the finding about an exit whose NAT uses an address to which no reply comes. It is stable.
-const CheckExitSource = "exit-source"
-
 const (
 	// silentDestinations is how many servers must be silent before the source address is to blame, if nothing else is
 	// known about that address.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/fw"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
@@ -75,7 +76,7 @@ func (h *kernel) watchExit(ctx context.Context) {
 				found = append(found, exitDrops(want.Site, family, states[i].withdrawn))
 			}
 		}
-		h.cfg.Report.Set("exit/forwarding", found...)
+		h.cfg.Report.Scope("forwarding").Set(check.Exit, found...)
 		if h.blockedExit.Swap(uint64(blocked)) != uint64(blocked) {
 			h.cfg.Listener.HostChanged()
 		}

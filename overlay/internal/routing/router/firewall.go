@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/fw"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
@@ -125,7 +126,7 @@ func (f *firewall) warnUnannounced() {
 	}
 	blocked := blockedWarnings(f.table.Blocked(), f.link)
 	dropped := droppedWarnings(f.table.Dropped(), f.networks, f.link)
-	f.report.Set(CheckUnannounced, append(blocked, dropped...)...)
+	f.report.Set(check.UnannouncedSource, append(blocked, dropped...)...)
 }
 
 var errNoTable = errors.New("it needs nftables, without keepHost")
@@ -141,9 +142,6 @@ func (f *firewall) unenforced() error {
 	return nil
 }
 
-// CheckOffload names the warning about a flowtable that bypasses the ACL. It is stable.
-const CheckOffload = "flow-offload"
-
 // offloading returns the foreign chain whose flowtable may bypass the ACL, or nil.
 func (f *firewall) offloading() *fw.Offloading {
 	if f.table == nil {
@@ -156,9 +154,9 @@ func (f *firewall) offloading() *fw.Offloading {
 // the rules are not in the kernel, or nil. A flowtable that bypasses the ACL counts as such a reason too.
 func (f *firewall) warnUnenforced(err error) {
 	if f.denies.Load() {
-		f.report.WarnIf("firewall policy", "the policy of this organisation is NOT enforced here", err)
+		f.report.WarnIf(check.FirewallPolicy, "the policy of this organisation is NOT enforced here", err)
 	} else {
-		f.report.Set("firewall policy")
+		f.report.Set(check.FirewallPolicy)
 	}
 	var offloaded []finding.Finding
 	if o := f.offloading(); o != nil {
@@ -168,7 +166,7 @@ func (f *firewall) warnUnenforced(err error) {
 		})
 		err = cmp.Or(err, errors.New(offloaded[0].Cause))
 	}
-	f.report.Set(CheckOffload, offloaded...)
+	f.report.Set(check.FlowOffload, offloaded...)
 	var failure *error
 	if err != nil {
 		failure = &err
@@ -194,9 +192,9 @@ func (f *firewall) warn(err error) time.Duration {
 		unenforced = nil
 	}
 	f.warnUnenforced(unenforced)
-	f.report.WarnIf("firewall flush", "a firewall reload (nft flush ruleset) would let denied connections in; "+
+	f.report.WarnIf(check.FirewallFlush, "a firewall reload (nft flush ruleset) would let denied connections in; "+
 		"stop meshd before one, or reload without a flush", unprotected)
-	f.report.WarnIf("firewall", "tcp segments are not clamped, so hosts with broken path mtu discovery may stall, "+
+	f.report.WarnIf(check.Firewall, "tcp segments are not clamped, so hosts with broken path mtu discovery may stall, "+
 		"and other sites can reach networks that this gateway does not announce", err)
 	retryMayProtect := unprotected != nil && !errors.Is(unprotected, errors.ErrUnsupported)
 	if err == nil && !retryMayProtect {

@@ -5,6 +5,7 @@ import (
 	"net/netip"
 	"slices"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/fw"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
@@ -21,7 +22,7 @@ func (f *firewall) checkForeignRules(attached, lans []string) {
 		}
 	}
 	f.blocked.Store(slices.ContainsFunc(findings, func(c fw.Finding) bool { return c.Certain4 || c.Certain6 }))
-	f.report.Set(CheckFirewall, chainFindings("a firewall of this host drops forwarded packets", false, findings)...)
+	f.report.Set(check.ForeignFirewall, chainFindings("a firewall of this host drops forwarded packets", false, findings)...)
 }
 
 // checkPort reports other firewalls that drop the gateway's UDP packets. The finding is only a note, because behind a stateful
@@ -32,7 +33,7 @@ func (f *firewall) checkPort(port uint16, uplinks []fw.Uplink) {
 		f.report.Log.Debug("cannot read foreign firewalls", "err", err)
 		return
 	}
-	f.report.Set(CheckPort, chainFindings("a firewall of this host blocks the mesh's UDP port", true, findings)...)
+	f.report.Set(check.UDPPortFiltered, chainFindings("a firewall of this host blocks the mesh's UDP port", true, findings)...)
 }
 
 // chainFindings returns a finding for each foreign chain that drops packets. With note, all findings are notes. A chain that
@@ -69,7 +70,7 @@ func (f *firewall) checkPolicyRouting(lans []netip.Prefix) {
 		})
 	}
 	f.diverted.Store(len(found) > 0)
-	f.report.Set(CheckPolicyRouting, found...)
+	f.report.Set(check.PolicyRouting, found...)
 }
 
 // marks returns the fwmark bits that rules of this host can set.

@@ -10,6 +10,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
@@ -231,7 +232,7 @@ func (h *kernel) apply(ctx context.Context, want State) error {
 	onHost := h.Facts()
 	mapped := h.mapped(want)
 	rules := h.firewallRules(want, onHost)
-	h.cfg.Report.WarnIf("firewall/kill-switch", "the kill switch for the next boot is not up to date",
+	h.cfg.Report.Scope("kill-switch").WarnIf(check.Firewall, "the kill switch for the next boot is not up to date",
 		storeKillSwitch(h.cfg.Dir, h.cfg.Interface, rules.KillSwitch))
 	h.fw.apply(rules) // the rules come first, because the device has its peers, and forwards as soon as it is up and routed
 	inMesh := withMapped(onHost, mapped)
@@ -314,10 +315,10 @@ func (h *kernel) apply(ctx context.Context, want State) error {
 // warnIfIPv6Off sets or clears the warning about a host without IPv6.
 func (h *kernel) warnIfIPv6Off(hasIPv6 bool) {
 	if hasIPv6 {
-		h.cfg.Report.Warn("ipv6", "")
+		h.cfg.Report.Warn(check.IPv6, "")
 		return
 	}
-	h.cfg.Report.Set("ipv6", finding.Finding{
+	h.cfg.Report.Set(check.IPv6, finding.Finding{
 		Cause:   "ipv6 is switched off on this host: overlay addresses and ipv6 prefixes do not work here; ipv4 does",
 		Command: sysctlCommand(0, "net/ipv6/conf/all/disable_ipv6"),
 	})

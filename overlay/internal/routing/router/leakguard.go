@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
 )
 
@@ -28,7 +29,7 @@ type leakGuard struct {
 func (h *kernel) setUnreachable(facts hostnet.Facts, want State, attached []netip.Prefix) error {
 	facts = withoutAttached(facts, want.Site.Attachments) // a peer that disconnects is no LAN failure
 	lost, changed := h.cfg.LANs.update(time.Now(), want.Announced, facts)
-	h.cfg.Report.Set(CheckLANLink, h.cfg.LANs.warnings(facts)...)
+	h.cfg.Report.Set(check.LAN, h.cfg.LANs.warnings(facts)...)
 	if changed {
 		h.cfg.Listener.AnnouncementChanged()
 	}

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/fw"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
@@ -13,9 +14,9 @@ import (
 // leakMonitor decides from the drop counters of fw.Egress whether the site is cut off from the mesh, wholly or in part.
 // fw.Egress drops the packets of the mesh that would leave through an uplink unencrypted, so each drop shows a wrong route.
 //
-//   - Forwarded packets are dropped, and none enters the overlay: the site is cut off (CheckLeak).
-//   - Forwarded packets are dropped in successive samples, while others pass: a part is cut off (CheckDiverted).
-//   - Decrypted packets are dropped: their destination has no route into the site (CheckUnrouted).
+//   - Forwarded packets are dropped, and none enters the overlay: the site is cut off (check.LeakBlocked).
+//   - Forwarded packets are dropped in successive samples, while others pass: a part is cut off (check.LeakDropped).
+//   - Decrypted packets are dropped: their destination has no route into the site (check.LANUnrouted).
 type leakMonitor struct {
 	leaks            fw.Leaks  // the drop counters of the last sample
 	entered          int64     // the packets that had entered the overlay at the last sample (fw.Routed.Out)
@@ -106,8 +107,8 @@ func (h *kernel) watchLeaks(ctx context.Context) {
 					"if they are behind the uplink's router, add a route for their prefix",
 			})
 		}
-		h.cfg.Report.Set(CheckLeak, cutOff...)
-		h.cfg.Report.Set(CheckDiverted, partly...)
-		h.cfg.Report.Set(CheckUnrouted, unrouted...)
+		h.cfg.Report.Set(check.LeakBlocked, cutOff...)
+		h.cfg.Report.Set(check.LeakDropped, partly...)
+		h.cfg.Report.Set(check.LANUnrouted, unrouted...)
 	}
 }

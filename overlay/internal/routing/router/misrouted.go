@@ -9,18 +9,11 @@ import (
 	"sync"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 )
-
-// CheckMisrouted names the warning of both gateways of a pair whose LAN sends its packets to the standby. It is stable.
-const CheckMisrouted = "standby-forwarding"
-
-// FixMisrouted is the fix for CheckMisrouted.
-const FixMisrouted = "move the LAN's router address or routes to the active gateway: " +
-	"check that keepalived runs on both gateways, and that VRRP passes; " +
-	"until then, meshd drain on the active gateway makes the standby active"
 
 const (
 	misroutedSample = 2 * time.Second  // the time between two readings of the counters
@@ -99,7 +92,7 @@ func (m *misroutedLANs) atStandby() []netip.Prefix {
 
 func (h *kernel) RoutedToStandby() []netip.Prefix { return h.misrouted.atStandby() }
 
-// watchMisrouted sets the warning CheckMisrouted, and reports to the site's other gateways, until ctx ends.
+// watchMisrouted sets the warning check.StandbyForwarding, and reports to the site's other gateways, until ctx ends.
 func (h *kernel) watchMisrouted(ctx context.Context) {
 	for loop.Sleep(ctx, samplePause(misroutedSample, h.paired.Load())) {
 		want := h.applied.Load()
@@ -114,7 +107,7 @@ func (h *kernel) watchMisrouted(ctx context.Context) {
 			packets[longestCovering(want.Announced, inMesh)] += n
 		}
 		here := h.misrouted.sample(time.Now(), packets, h.cfg.Listener.IsStandby)
-		h.cfg.Report.Set(CheckMisrouted, slices.Concat(
+		h.cfg.Report.Set(check.StandbyForwarding, slices.Concat(
 			misroutedWarnings(here, "this gateway, which is the standby"),
 			misroutedWarnings(h.misrouted.atStandby(), "the standby gateway of this site"))...)
 		if len(here) > 0 {
@@ -127,7 +120,7 @@ func misroutedWarnings(prefixes []netip.Prefix, gateway string) (found []finding
 	for _, p := range prefixes {
 		found = append(found, finding.Finding{
 			Cause: fmt.Sprintf("hosts of %v send their packets for other sites to %s; the other sites drop those packets", p, gateway),
-			Fix:   FixMisrouted,
+			Fix:   check.StandbyForwarding.Hint(),
 		})
 	}
 	return found

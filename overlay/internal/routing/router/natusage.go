@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/lpm"
@@ -33,7 +34,7 @@ const (
 	maxUsagePause = time.Minute
 )
 
-// watchNATUsage keeps the result of NATUsage and the finding CheckExitSource current, until ctx ends.
+// watchNATUsage keeps the result of NATUsage and the finding check.ExitSource current, until ctx ends.
 func (h *kernel) watchNATUsage(ctx context.Context) {
 	sources := exitSourceWatch{routeTo: hostnet.RouteTo}
 	for pause := usagePause; loop.Sleep(ctx, loop.Aligned(pause)); {
@@ -45,7 +46,7 @@ func (h *kernel) watchNATUsage(ctx context.Context) {
 		sources.begin(facts)
 		usage, entries := h.readNATUsage(want, sources.add)
 		h.natUsage.Store(&usage)
-		h.cfg.Report.Set(CheckExitSource, sources.end(facts)...)
+		h.cfg.Report.Set(check.ExitSource, sources.end(facts)...)
 		pause = min(max(usagePause, time.Duration(entries)*pausePerEntry), maxUsagePause)
 	}
 }

@@ -11,9 +11,6 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/netmap"
 )
 
-// CheckMap is the name of the warnings about Config.Map.
-const CheckMap = "map"
-
 // mapped returns the parts of Config.Map that are in effect, because their mesh side is announced.
 func (h *kernel) mapped(want State) netmap.Table { return h.cfg.Map.Within(want.Announced...) }
 

@@ -5,6 +5,7 @@ import (
 	"net/netip"
 	"slices"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/fw"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
@@ -68,7 +69,7 @@ func (h *kernel) firewallRules(want State, onHost hostnet.Facts) fw.Desired {
 	if !rules.Source.IsValid() && h.fw.table != nil {
 		translateOwnPackets(&rules, onHost, want.Announced)
 	}
-	h.cfg.Report.Set(CheckSource, missingSource(rules.Source, want.Announced)...)
+	h.cfg.Report.Set(check.SourceAddress, missingSource(rules.Source, want.Announced)...)
 	// If the prefix of the last source address is withdrawn, the SNAT rule keeps that address. Other sites accept a withdrawn
 	// prefix until the withdrawal reaches them. Without our SNAT rule, a masquerade rule would give the containers another
 	// address of that prefix, for which the ACLs may have another verdict.

@@ -9,14 +9,12 @@ import (
 	"slices"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/flowtrace"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 )
-
-// CheckSilentLAN names the finding about a LAN in which no host answers. It is stable.
-const CheckSilentLAN = "lan-silent"
 
 // The timers of docs/dev/forwarding-test.md.
 const (
@@ -118,7 +116,7 @@ func (h *kernel) watchLANs(ctx context.Context) {
 		for _, link := range slices.Sorted(maps.Keys(lans)) {
 			found = append(found, lans[link].findings(link, time.Now())...)
 		}
-		h.cfg.Report.Set(CheckSilentLAN, found...)
+		h.cfg.Report.Set(check.LANSilent, found...)
 	}
 }
 

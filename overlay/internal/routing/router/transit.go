@@ -5,13 +5,11 @@ import (
 	"sync"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/fw"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 )
-
-// CheckTransit names the warning of a gateway that was seen to forward nothing. It is stable.
-const CheckTransit = "not-forwarding"
 
 // transitSample is the time between two readings of the counters. transitIdle is that time at a gateway that has no standby
 // and sees no failures.
@@ -98,7 +96,7 @@ func (h *kernel) publishTransit(states [2]transitState) {
 		}
 	}
 	h.forwarding.Store(&forwarding)
-	h.cfg.Report.Set(CheckTransit, found...)
+	h.cfg.Report.Set(check.NotForwarding, found...)
 	if changed {
 		h.cfg.Listener.AnnouncementChanged()
 	}

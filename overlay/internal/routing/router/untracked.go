@@ -4,12 +4,10 @@ import (
 	"context"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 )
-
-// CheckUntracked names the warning about packets that the host exempts from conntrack. It is stable.
-const CheckUntracked = "untracked"
 
 // watchUntracked warns while untracked packets arrive from the mesh and a feature needs conntrack, until ctx ends.
 func (h *kernel) watchUntracked(ctx context.Context) {
@@ -25,10 +23,10 @@ func (h *kernel) watchUntracked(ctx context.Context) {
 		}
 		last = packets
 		if !needed || time.Since(seen) > transitMemory {
-			h.cfg.Report.Set(CheckUntracked)
+			h.cfg.Report.Set(check.Untracked)
 			continue
 		}
-		h.cfg.Report.Set(CheckUntracked, finding.Finding{
+		h.cfg.Report.Set(check.Untracked, finding.Finding{
 			Cause: "a notrack rule of this host exempts packets from " + h.cfg.Interface + " from connection tracking; " +
 				"the ACL takes untracked replies for new connections, and map, snat and offerExit do not translate untracked packets",
 			Fix: "remove the notrack rule, or exclude both directions of the mesh's traffic from that rule; " +

@@ -172,7 +172,7 @@ func (s *transitState) count(now time.Time, in transitSampled) bool {
 	return true
 }
 
-// warning returns the cause of the finding CheckTransit, or "".
+// warning returns the cause of the finding check.NotForwarding, or "".
 func (s *transitState) warning(family string) string {
 	const preferred = "; another gateway of this site is preferred"
 	drops := "this gateway drops all " + family + " packets that it should forward from or to the mesh"

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
@@ -35,7 +36,7 @@ func (f *Failover) warnUnreached(peersAlive map[trust.GatewayID]bool, now time.T
 		}
 	}
 	slices.Sort(texts)
-	f.cfg.Report.Warn("silent gateways", strings.Join(texts, " · "))
+	f.cfg.Report.Warn(check.SilentGateways, strings.Join(texts, " · "))
 }
 
 // diagnose says why a peer with an endpoint inside a prefix of the mesh may be unreachable: either the peer does not answer

@@ -19,6 +19,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
@@ -151,8 +152,8 @@ func (f *Failover) check(now time.Time) {
 	alive := f.cfg.Peers.All()
 	f.warnUnreached(alive, now)
 	facts := f.cfg.Host.Facts()
-	f.cfg.Report.Set(checkBackup, f.history.observe(facts)...)
-	f.cfg.Report.Set(router.CheckUplink+"/peers", f.history.faults(facts, f.contacts(alive), facts.Neighbours)...)
+	f.cfg.Report.Set(check.BackupUplink, f.history.observe(facts)...)
+	f.cfg.Report.Scope("peers").Set(check.UplinkDown, f.history.faults(facts, f.contacts(alive), facts.Neighbours)...)
 	if !f.cfg.KeepHost {
 		f.selectUplinks(alive, facts, now)
 	}
@@ -189,7 +190,7 @@ func (f *Failover) selectUplinks(alive map[trust.GatewayID]bool, facts hostnet.F
 	f.multiPath = multiPath
 	maps.DeleteFunc(f.choices, func(a netip.Addr, _ *choice) bool { return !hasChoice[a] })
 	f.apply()
-	f.cfg.Report.Set(checkBackup+"/peers", backupsInUse(onBackup)...)
+	f.cfg.Report.Scope("peers").Set(check.BackupUplink, backupsInUse(onBackup)...)
 }
 
 // contacts returns the addresses of the peers in a stable order, or nothing if all peers answer. It leaves out the silent

@@ -14,9 +14,6 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
 )
 
-// checkBackup names the warning of a gateway that runs on a backup uplink. The name is stable.
-const checkBackup = "backup-uplink"
-
 // maxNamed bounds the interfaces and gateways in one finding.
 const maxNamed = 4
 

@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 )
@@ -75,7 +76,7 @@ func (r *Reporter) AuditSince(t time.Time) []Event {
 func (r *Reporter) AuditSaver() state.Saver {
 	return state.Saver{
 		Dirty: r.audit.dirty, Stale: r.audit.stale, Save: r.saveAudit, Pause: func() time.Duration { return state.SavePause },
-		Report: func(err error) { r.WarnIf("save audit", "events are not stored", err) },
+		Report: func(err error) { r.WarnIf(check.SaveAudit, "events are not stored", err) },
 	}
 }
 

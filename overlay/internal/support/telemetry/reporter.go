@@ -1,7 +1,7 @@
 // Package telemetry collects what a gateway tells its operator: log, counters, warnings, events and the audit log.
 //
 //   - A finding is a condition that lasts until its component clears it. It is a warning, or a note if it is not known to
-//     break anything. Findings are stored by cause, a key that the component chooses, such as "save audit".
+//     break anything. Findings are stored by their check and their Scope.
 //   - An event happens once, such as a peer that goes down. Watchers receive events as they happen.
 //   - The audit log stores the events about trust, such as a refused certificate, across restarts.
 package telemetry
@@ -15,6 +15,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
@@ -29,7 +30,7 @@ type Reporter struct {
 
 	mu           sync.Mutex                   // guards all below
 	counters     map[string]uint64            // refusals and drops, by reason
-	findings     map[string][]finding.Finding // by cause
+	findings     map[string][]finding.Finding // by "CHECK" or "CHECK/SCOPE"
 	acknowledged []string                     // see Acknowledge
 	watchers     map[*watcher]struct{}
 	closed       bool
@@ -43,7 +44,7 @@ func New(log *slog.Logger, now func() time.Time, store state.Store) *Reporter {
 	}
 	if err := state.LoadJSON(store, fileAudit, &r.audit.events); err != nil {
 		r.audit.events = nil
-		r.Warn("audit", fmt.Sprintf("earlier events are lost: %v", err))
+		r.Warn(check.Audit, fmt.Sprintf("earlier events are lost: %v", err))
 	}
 	return r
 }
@@ -58,48 +59,67 @@ func (r *Reporter) Add(name string, n uint64) {
 	r.counters[name] += n
 }
 
-// Set replaces the findings of a cause, and logs the new warnings among them. Without findings, it clears the cause.
-//
-// A cause may name a peer after a "/". Set fills in each finding's Check, the stable name under which operators see the
-// finding. Check is the part of the cause before the "/", with "-" in place of spaces: "save audit" gives "save-audit".
-func (r *Reporter) Set(cause string, findings ...finding.Finding) {
-	check, _, _ := strings.Cut(strings.ReplaceAll(cause, " ", "-"), "/")
+// Set replaces the findings of a check, and logs the new warnings among them. Without findings, it clears the check.
+// It fills in the Check of each finding.
+func (r *Reporter) Set(c check.Check, findings ...finding.Finding) { r.Scope("").Set(c, findings...) }
+
+// Warn sets a single warning for a check, with a text and no advice on a fix. An empty text clears the check.
+func (r *Reporter) Warn(c check.Check, text string) { r.Scope("").Warn(c, text) }
+
+// WarnIf sets the warning "effect: err" for a check, or clears it if err is nil.
+func (r *Reporter) WarnIf(c check.Check, effect string, err error) {
+	r.Scope("").WarnIf(c, effect, err)
+}
+
+// Scope keeps findings apart from the other findings of the same check, such as those about another peer.
+type Scope struct {
+	reporter *Reporter
+	name     string
+}
+
+// Scope returns the scope with a name that the component chooses.
+func (r *Reporter) Scope(name string) Scope { return Scope{r, name} }
+
+// Set is Reporter.Set within the scope.
+func (s Scope) Set(c check.Check, findings ...finding.Finding) {
+	key := strings.TrimSuffix(c.String()+"/"+s.name, "/")
 	findings = slices.Clone(findings)
 	for i, f := range findings {
-		findings[i].Check = check
+		findings[i].Check = c
 		findings[i].Cause = strings.ReplaceAll(f.Cause, "\n", "; ") // one line, also for errors.Join
 	}
+	r := s.reporter
 	r.mu.Lock()
-	old := r.findings[cause]
+	old := r.findings[key]
 	if len(findings) == 0 {
-		delete(r.findings, cause)
+		delete(r.findings, key)
 	} else {
-		r.findings[cause] = findings
+		r.findings[key] = findings
 	}
 	r.mu.Unlock()
 	for _, f := range findings {
 		if !f.Note && !slices.Contains(old, f) {
-			r.Log.Warn("degraded", "cause", cause, "err", f.String())
+			r.Log.Warn("degraded", "cause", key, "err", f.String())
 		}
 	}
 }
 
-// Warn sets a single warning for a cause, with a text and no advice on a fix. An empty text clears the cause.
-func (r *Reporter) Warn(cause, text string) {
+// Warn is Reporter.Warn within the scope.
+func (s Scope) Warn(c check.Check, text string) {
 	if text == "" {
-		r.Set(cause)
+		s.Set(c)
 		return
 	}
-	r.Set(cause, finding.Finding{Cause: text})
+	s.Set(c, finding.Finding{Cause: text})
 }
 
-// WarnIf sets the warning "effect: err" for a cause, or clears it if err is nil.
-func (r *Reporter) WarnIf(cause, effect string, err error) {
+// WarnIf is Reporter.WarnIf within the scope.
+func (s Scope) WarnIf(c check.Check, effect string, err error) {
 	text := ""
 	if err != nil {
 		text = effect + ": " + err.Error()
 	}
-	r.Warn(cause, text)
+	s.Warn(c, text)
 }
 
 // Counters returns a copy of the counters.
@@ -117,12 +137,12 @@ func (r *Reporter) Acknowledge(acknowledgements []string) {
 	r.acknowledged = slices.Clone(acknowledgements)
 }
 
-// Findings returns the current warnings and notes, sorted by cause.
+// Findings returns the current warnings and notes, sorted by check and scope.
 func (r *Reporter) Findings() (findings []finding.Finding) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for _, cause := range slices.Sorted(maps.Keys(r.findings)) {
-		for _, f := range r.findings[cause] {
+	for _, key := range slices.Sorted(maps.Keys(r.findings)) {
+		for _, f := range r.findings[key] {
 			findings = append(findings, f.Acknowledged(r.acknowledged))
 		}
 	}

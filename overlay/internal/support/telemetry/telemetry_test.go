@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state/statetest"
 )
 
@@ -66,7 +67,7 @@ func TestSlowWatcherLosesEventsAndIsCounted(t *testing.T) {
 
 func TestWarningOfJoinedErrorsIsOneLine(t *testing.T) {
 	r := newReporter(new(statetest.Store))
-	r.WarnIf("save", "not stored", errors.Join(errors.New("a"), errors.New("b")))
+	r.WarnIf(check.Save, "not stored", errors.Join(errors.New("a"), errors.New("b")))
 	if got := r.Warnings(); !slices.Equal(got, []string{"not stored: a; b"}) {
 		t.Errorf("got %q", got)
 	}

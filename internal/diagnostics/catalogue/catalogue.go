@@ -1,4 +1,5 @@
-package finding
+// Package catalogue turns the checks of a program into the tables of its manual.
+package catalogue
 
 import (
 	"fmt"
@@ -20,6 +21,16 @@ type Entry struct {
 	Name  string
 	Cause string
 	Fix   string
+}
+
+// With appends an entry. It begins a new group unless the last group has the same subject.
+func (c Catalogue) With(subject string, entry Entry) Catalogue {
+	if len(c) == 0 || c[len(c)-1].Subject != subject {
+		c = append(c, Group{Subject: subject})
+	}
+	last := &c[len(c)-1]
+	last.Entries = append(last.Entries, entry)
+	return c
 }
 
 // Names returns the name of each entry.
