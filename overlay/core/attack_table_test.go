@@ -136,11 +136,11 @@ func (w *world) mustBeOut(m *attacker) {
 }
 
 func replayPolicy(w *world, m *attacker) {
-	w.mustPolice(0, "allow from any to any")
+	w.mustPolice(0, "allow from any to any", "gw-site3")
 	answer, err := json.Marshal(map[string][]byte{"object": mustLoad(w.t, w.stores[0], "policy")})
 	w.must(err)
 	const now = "deny from site:site3 to any"
-	w.mustPolice(0, now)
+	w.mustPolice(0, now, "gw-site3")
 	m.answer.Store(&answer)
 	r := m.draft(2)
 	r.Policy[0] = 0xff

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"net/netip"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -12,10 +13,11 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
-func (w *world) mustPolice(issuer int, text string) {
+// mustPolice sets a policy, and waits until only the gateways in behind lack it.
+func (w *world) mustPolice(issuer int, text string, behind ...string) {
 	w.t.Helper()
 	w.must(w.meshes[issuer].Trust().SetPolicy(text))
-	w.until(10*time.Second, "all have the policy", func() bool { return len(w.meshes[issuer].Trust().Policy().Behind) == 0 })
+	w.until(10*time.Second, "all have the policy", func() bool { return slices.Equal(w.meshes[issuer].Trust().Policy().Behind, behind) })
 }
 
 func (w *world) judge(at int, from, to string) (core.Verdict, error) {

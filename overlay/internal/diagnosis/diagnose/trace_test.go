@@ -125,7 +125,7 @@ func TestTraceNamesMachineAndStage(t *testing.T) {
 			m[1].alter, m[2].blind = noReply, true
 			m[2].Report.Warn(check.ForeignFirewall, "x")
 		}, unseen, "far-gateway gw2 meshd doctor"},
-		{"no reply behind a gateway without the operation", "tcp", func(m []*gateway) { m[1].alter, m[2].old = noReply, true }, unseen, "no-answer"},
+		{"no reply behind a peer without traces", "tcp", func(m []*gateway) { m[1].alter, m[2].old = noReply, true }, unseen, "no-answer"},
 		{"no packet socket there", "tcp", func(m []*gateway) { m[1].alter, m[2].blind = noReply, true }, unseen, "no-answer"},
 		{"no packet socket here", "tcp", func(m []*gateway) { m[1].blind = true }, "forwarding unknown gw1", ""},
 		{"no packet socket here, and no reply", "tcp", func(m []*gateway) { m[1].blind, m[1].dial = true, context.DeadlineExceeded }, "forwarding unknown gw1, " + unseen, "no-answer"},
