@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/check"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight"
 )
 
@@ -37,7 +38,7 @@ hosts:
   - {name: n, site: a, nodeIP: 192.168.10.2, roles: [worker], ssh: {address: 127.0.0.1, port: 2}}
 `)
 	for i, name := range []string{"m", "n"} {
-		if len(got) != 2 || got[i].ID != "host-unreachable" || got[i].Hosts[0] != name || !strings.Contains(got[i].Fix, "ssh -p ") {
+		if len(got) != 2 || got[i].ID != check.HostUnreachable || got[i].Hosts[0] != name || !strings.Contains(got[i].Fix, "ssh -p ") {
 			t.Errorf("findings %+v", got)
 		}
 	}
@@ -48,7 +49,8 @@ func TestCheckPrintsInventoryErrorsAsJSON(t *testing.T) {
 sites: [{name: a, prefixes: [192.168.10.0/24], mesh: none}]
 hosts: [{name: m, site: a, nodeIP: 192.168.10.1, roles: [control-plane]}]
 `)
-	if len(got) != 1 || got[0].ID != "inventory" || !strings.Contains(got[0].Text, "192.168.10.0/24 overlaps 192.168.0.0/16") || got[0].Fix == "" {
+	if len(got) != 1 || got[0].ID != check.Inventory || !strings.Contains(got[0].Text, "192.168.10.0/24 overlaps 192.168.0.0/16") ||
+		got[0].Fix == "" {
 		t.Errorf("findings %+v", got)
 	}
 }

@@ -134,7 +134,7 @@ func (e expected) is(f preflight.Finding) bool {
 	if severity == "" {
 		severity = preflight.SeverityError
 	}
-	return f.ID == e.id && f.Severity == severity && strings.Join(f.Hosts, " ") == e.hosts &&
+	return f.ID.String() == e.id && f.Severity == severity && strings.Join(f.Hosts, " ") == e.hosts &&
 		strings.Contains(f.Text, e.text) && strings.Contains(f.Fix, e.fix)
 }
 
@@ -188,7 +188,7 @@ func (t faultBatch) assertFindings(c *cluster, table faultTable, code int, got [
 		}
 	}
 	for at, f := range got {
-		if !named[at] && (f.Severity == preflight.SeverityError || !slices.Contains(laboratoryFindings, f.ID)) {
+		if !named[at] && (f.Severity == preflight.SeverityError || !slices.Contains(laboratoryFindings, f.ID.String())) {
 			c.t.Errorf("unexpected finding: %s %s, %s: %s; %s", f.ID, f.Severity, strings.Join(f.Hosts, " "), f.Text, f.Fix)
 		}
 	}

@@ -13,6 +13,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/check"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight"
 	"github.com/planetmesh/planetmesh/lab/kubelab"
 )
@@ -67,7 +68,7 @@ func TestCheckFixForSwapSurvivesAReboot(t *testing.T) {
 	}
 	row.add(before[0][at])
 	for when, faults := range map[string][]preflight.Finding{"after the fix": before[1], "after a restart": after[0]} {
-		if slices.ContainsFunc(faults, func(f preflight.Finding) bool { return f.ID == "swap-on" }) {
+		if slices.ContainsFunc(faults, func(f preflight.Finding) bool { return f.ID == check.SwapOn }) {
 			t.Errorf("%s it swaps: %+v", when, faults)
 		}
 	}

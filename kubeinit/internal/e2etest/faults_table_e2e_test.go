@@ -57,7 +57,7 @@ func (r *faultRow) add(f preflight.Finding) {
 	if f.Severity != preflight.SeverityError {
 		text = "(" + string(f.Severity) + ") " + text
 	}
-	if id := "`" + f.ID + "`"; !slices.Contains(r.ids, id) {
+	if id := "`" + f.ID.String() + "`"; !slices.Contains(r.ids, id) {
 		r.ids = append(r.ids, id)
 	}
 	r.says = append(r.says, strings.ReplaceAll(text, "|", `\|`))

@@ -11,6 +11,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/journal"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/check"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 )
 
@@ -159,11 +160,11 @@ func (s State) AddressProblems(ctx context.Context, apply string) []Problem {
 		}
 		wg.Go(func() {
 			name := hs.host.Name
-			p := Problem{ID: "mesh-addresses", Host: name, Text: meshConfig + " on " + name + " ", Fix: apply}
+			p := Problem{ID: check.MeshAddresses, Host: name, Text: meshConfig + " on " + name + " ", Fix: apply}
 			e, _, err := addressesOf(s.inv, hs.host).readEdit(ctx, s.hosts[name])
 			switch {
 			case err != nil:
-				p.ID = "not-checked"
+				p.ID = check.NotChecked
 				p.Text += "is unknown: " + err.Error()
 			case e.changesFile:
 				p.Text += "lacks the present addresses of the inventory"
@@ -177,5 +178,5 @@ func (s State) AddressProblems(ctx context.Context, apply string) []Problem {
 		})
 	}
 	wg.Wait()
-	return slices.DeleteFunc(problems, func(p Problem) bool { return p.ID == "" })
+	return slices.DeleteFunc(problems, func(p Problem) bool { return p.ID == check.Check{} })
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/check"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 )
 
@@ -89,9 +90,10 @@ func (s State) Expiry() time.Time {
 
 // Problem is a finding about the mesh.
 type Problem struct {
-	ID, Text, Fix string
-	Host          string // empty for the whole mesh
-	Error         bool   // otherwise the problem is a warning
+	ID        check.Check
+	Text, Fix string
+	Host      string // empty for the whole mesh
+	Error     bool   // otherwise the problem is a warning
 }
 
 // expiryNotice is the remaining lifetime at which the renewal of a certificate has failed for five days (docs/trust.md).
@@ -108,15 +110,15 @@ func (s State) Problems(now time.Time) []Problem {
 		doctor := "on " + name + ": meshd doctor"
 		switch self := hs.status.Self; {
 		case self.Excluded != "":
-			problems = append(problems, Problem{ID: "mesh-certificate", Host: name, Error: true,
+			problems = append(problems, Problem{ID: check.MeshCertificate, Host: name, Error: true,
 				Text: name + " is no longer a member of the mesh: " + self.Excluded,
 				Fix:  "kubeinit reset -f FILE " + name + ", then kubeinit apply -f FILE"})
 		case self.NotAfter.Sub(now) < expiryNotice:
-			problems = append(problems, Problem{ID: "mesh-certificate", Host: name, Error: true,
+			problems = append(problems, Problem{ID: check.MeshCertificate, Host: name, Error: true,
 				Text: "the mesh certificate of " + name + " was not renewed, and is valid until " + self.NotAfter.UTC().Format(time.DateOnly), Fix: doctor})
 		}
 		for _, text := range hs.status.Warnings {
-			problems = append(problems, Problem{ID: "mesh-warning", Host: name, Text: "meshd on " + name + ": " + text, Fix: doctor})
+			problems = append(problems, Problem{ID: check.MeshWarning, Host: name, Text: "meshd on " + name + ": " + text, Fix: doctor})
 		}
 	}
 	return problems
@@ -124,7 +126,7 @@ func (s State) Problems(now time.Time) []Problem {
 
 // IssuerProblems returns an error if no issuer runs, and a warning if kubeinit's own mesh depends on a single issuer or site.
 func (s State) IssuerProblems() []Problem {
-	p := Problem{ID: "mesh-issuer", Fix: "start meshd on an issuer that is down"}
+	p := Problem{ID: check.MeshIssuer, Fix: "start meshd on an issuer that is down"}
 	foundedByKubeinit := s.Name() != ""
 	if foundedByKubeinit {
 		p.Fix += "; or run kubeinit apply, which needs " + s.Name() + ".recovery beside the inventory if the root CA key is lost"
@@ -159,7 +161,7 @@ func (s State) singleSiteProblems() []Problem {
 		return nil
 	}
 	return []Problem{{
-		ID:   "mesh-issuer",
+		ID:   check.MeshIssuer,
 		Text: "all running issuers of the mesh are in site " + site,
 		Fix:  "on the host with the root CA key: meshd issuer add " + s.inv.Members()[candidate].Name + "   # or another host that you trust",
 	}}

@@ -12,6 +12,7 @@ import (
 	"sync"
 
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/check"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/plan"
 )
@@ -204,7 +205,7 @@ func FindUnlisted(ctx context.Context, inv *inventory.Inventory, hosts map[strin
 
 // Problem describes the member for a status. apply is the command line that revokes a proven member.
 func (u Unlisted) Problem(apply string) Problem {
-	p := Problem{ID: "mesh-unlisted", Host: u.Name, Error: u.Proven, Fix: apply + "   # revokes it; or list the host again"}
+	p := Problem{ID: check.MeshUnlisted, Host: u.Name, Error: u.Proven, Fix: apply + "   # revokes it; or list the host again"}
 	p.Text = u.Name + " is not in the inventory, and is still a member of the mesh"
 	if !u.Proven {
 		p.Fix = fmt.Sprintf("on %s: meshd remove %s   # unless another machine has that name now", u.Issuer, u.Name)

@@ -9,6 +9,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/mesh"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/check"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/plan"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight"
@@ -71,7 +72,7 @@ func manualStepFindings(ctx context.Context, inv *inventory.Inventory, hosts map
 		if len(h.Missing) == 0 {
 			continue
 		}
-		f := preflight.Finding{ID: "pods-by-hand", Severity: preflight.SeverityError, Text: h.Finding(), Fix: strings.TrimSpace(h.Text)}
+		f := preflight.Finding{ID: check.PodsByHand, Severity: preflight.SeverityError, Text: h.Finding(), Fix: strings.TrimSpace(h.Text)}
 		for _, n := range inv.Nodes() {
 			if n.Site == h.Site {
 				f.Hosts = append(f.Hosts, n.Name)

@@ -7,6 +7,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host/hosttest"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/check"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/plan"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight"
@@ -50,7 +51,7 @@ func TestCheckNamesPodRangesThatNeedManualRoutes(t *testing.T) {
 		t.Fatalf("findings %+v, %v, want one", got, err)
 	}
 	f := got[0]
-	if f.ID != "pods-by-hand" || f.Severity != preflight.SeverityError || strings.Join(f.Hosts, " ") != "n1" {
+	if f.ID != check.PodsByHand || f.Severity != preflight.SeverityError || strings.Join(f.Hosts, " ") != "n1" {
 		t.Errorf("finding %+v", f)
 	}
 	if !strings.Contains(f.Text, "gw may not announce 10.128.64.0/18; the attachment b1 of gw does not have 10.128.64.0/18") || !strings.Contains(f.Fix, "\nprefixes: [192.168.20.0/24, 10.128.64.0/18]\n") {

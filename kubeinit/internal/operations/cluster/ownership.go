@@ -8,6 +8,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/ownership"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/check"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight"
 )
@@ -73,7 +74,7 @@ func ownershipFindings(ctx context.Context, inv *inventory.Inventory, hosts map[
 		reportedByPreflight := !h.Facts.Member && len(h.Facts.Leftovers) > 0
 		if !reportedByPreflight {
 			findings = append(findings, preflight.Finding{
-				ID: "leftovers", Severity: preflight.SeverityError, Hosts: []string{x.Host}, Text: x.Text, Fix: x.Fix,
+				ID: check.Leftovers, Severity: preflight.SeverityError, Hosts: []string{x.Host}, Text: x.Text, Fix: x.Fix,
 			})
 		}
 	}

@@ -11,6 +11,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/mesh"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/check"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/plan"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight"
@@ -29,8 +30,8 @@ type Selection struct {
 
 // neverIgnored are the findings that --ignore refuses, with the reason.
 var neverIgnored = map[string]string{
-	preflight.TwoSites: "etcd's quorum is at risk",
-	"package-version":  "the version skew policy is at risk",
+	check.QuorumTwoSites.String(): "etcd's quorum is at risk",
+	check.PackageVersion.String(): "the version skew policy is at risk",
 }
 
 // check refuses unknown names in --limit, and the findings that --ignore must not name.
@@ -193,17 +194,17 @@ func (s *session) checkUpgrade(runs plan.Running, to string) error {
 func (s *session) downgradeErrors(findings []preflight.Finding) []preflight.Finding {
 	findings = slices.Clone(findings)
 	for _, id := range s.ignored {
-		if !slices.ContainsFunc(findings, func(f preflight.Finding) bool { return f.ID == id }) {
+		if !slices.ContainsFunc(findings, func(f preflight.Finding) bool { return f.ID.String() == id }) {
 			s.warn(fmt.Sprintf("--ignore %s matches no finding", id))
 		}
 	}
 	for i, f := range findings {
-		if s.restoring && f.ID == preflight.TwoSites {
+		if s.restoring && f.ID == check.QuorumTwoSites {
 			findings[i].Severity = preflight.SeverityWarning
 		}
-		if f.Severity == preflight.SeverityError && (s.concernsOnlySkipped(f) || slices.Contains(s.ignored, f.ID)) {
+		if f.Severity == preflight.SeverityError && (s.concernsOnlySkipped(f) || slices.Contains(s.ignored, f.ID.String())) {
 			findings[i].Severity = preflight.SeverityWarning
-			findings[i].Text = "ignoring " + f.ID + ": " + f.Text
+			findings[i].Text = "ignoring " + f.ID.String() + ": " + f.Text
 		}
 	}
 	return findings

@@ -8,6 +8,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/check"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/plan"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight"
 )
@@ -105,19 +106,19 @@ func TestNoKubeletIsUpgradedAheadOfAnAPIServer(t *testing.T) {
 }
 
 func TestIgnoredFindingsAreWarnings(t *testing.T) {
-	s, _ := selected(t, Selection{Limit: []string{"n1"}, Ignore: []string{"swap"}}, true)
+	s, _ := selected(t, Selection{Limit: []string{"n1"}, Ignore: []string{"swap-on"}}, true)
 	var stop []string
 	for _, f := range s.downgradeErrors([]preflight.Finding{
-		{ID: "swap", Severity: preflight.SeverityError, Hosts: []string{"n1"}},
-		{ID: "of-another-host", Severity: preflight.SeverityError, Hosts: []string{"m1"}},
-		{ID: "on-the-path", Severity: preflight.SeverityError, Hosts: []string{"m1"}, Pairs: []preflight.Direction{{From: "n1", To: "m1"}}},
-		{ID: "of-the-inventory", Severity: preflight.SeverityError},
+		{ID: check.SwapOn, Severity: preflight.SeverityError, Hosts: []string{"n1"}},
+		{ID: check.DiskFull, Severity: preflight.SeverityError, Hosts: []string{"m1"}},
+		{ID: check.PathMissing, Severity: preflight.SeverityError, Hosts: []string{"m1"}, Pairs: []preflight.Direction{{From: "n1", To: "m1"}}},
+		{ID: check.Inventory, Severity: preflight.SeverityError},
 	}) {
 		if f.Severity == preflight.SeverityError {
-			stop = append(stop, f.ID)
+			stop = append(stop, f.ID.String())
 		}
 	}
-	if !slices.Equal(stop, []string{"on-the-path", "of-the-inventory"}) {
+	if !slices.Equal(stop, []string{"path-missing", "inventory"}) {
 		t.Errorf("errors: %q", stop)
 	}
 }
@@ -134,7 +135,7 @@ func TestDecisionsOfAControlPlaneThatWasSkippedAreStale(t *testing.T) {
 }
 
 func TestClusterInTwoSitesIsRestored(t *testing.T) {
-	findings := []preflight.Finding{{ID: preflight.TwoSites, Severity: preflight.SeverityError}}
+	findings := []preflight.Finding{{ID: check.QuorumTwoSites, Severity: preflight.SeverityError}}
 	for _, restoring := range []bool{false, true} {
 		s := &session{restoring: restoring, warn: func(string) {}}
 		if err := s.reportFindings(findings); (err == nil) != restoring {

@@ -11,6 +11,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/config/bundle"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/check"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight/facts"
@@ -60,7 +61,7 @@ func optionalPackageSource(inv *inventory.Inventory, hosts map[string]host.Host)
 // missingBundle returns the finding that the bundle's file does not exist. The finding is an error if a node has not joined
 // yet. Otherwise it is a warning, because the nodes keep their programs and images.
 func (s *packageSource) missingBundle(r *preflight.Report) preflight.Finding {
-	f := preflight.Finding{ID: "bundle-unfit", Severity: preflight.SeverityError, Text: s.missing.Error(), Fix: hintOf(s.missing)}
+	f := preflight.Finding{ID: check.BundleUnfit, Severity: preflight.SeverityError, Text: s.missing.Error(), Fix: hintOf(s.missing)}
 	for _, h := range s.inv.Nodes() {
 		if hr := r.Host(h.Name); hr != nil && hr.Facts != nil && !hr.Facts.Member {
 			f.Hosts = append(f.Hosts, h.Name)
@@ -77,7 +78,7 @@ func (s *packageSource) missingBundle(r *preflight.Report) preflight.Finding {
 func bundleFindings(inv *inventory.Inventory, r *preflight.Report) []preflight.Finding {
 	s, err := optionalPackageSource(inv, nil) // the findings need no connection to a host
 	if err != nil {
-		return []preflight.Finding{{ID: "bundle-unfit", Severity: preflight.SeverityError, Text: err.Error(), Fix: hintOf(err)}}
+		return []preflight.Finding{{ID: check.BundleUnfit, Severity: preflight.SeverityError, Text: err.Error(), Fix: hintOf(err)}}
 	}
 	return s.findings(r)
 }
@@ -103,7 +104,7 @@ func (s *packageSource) findings(r *preflight.Report) []preflight.Finding {
 		return nil
 	}
 	var findings []preflight.Finding
-	addError := func(id string, h *inventory.Host, text, fix string) {
+	addError := func(id check.Check, h *inventory.Host, text, fix string) {
 		findings = append(findings, preflight.Finding{
 			ID: id, Severity: preflight.SeverityError, Hosts: []string{h.Name}, Text: h.Name + " " + text, Fix: fix,
 		})
@@ -114,7 +115,8 @@ func (s *packageSource) findings(r *preflight.Report) []preflight.Finding {
 			continue
 		}
 		if want, known := unameMachines[s.bundle.Arch]; known && hr.Facts.Arch != want {
-			addError("bundle-unfit", h, fmt.Sprintf("has CPU architecture %s, but bundle %s is for %s", hr.Facts.Arch, s.inv.Cluster.Bundle, want),
+			addError(check.BundleUnfit, h,
+				fmt.Sprintf("has CPU architecture %s, but bundle %s is for %s", hr.Facts.Arch, s.inv.Cluster.Bundle, want),
 				"kubeinit bundle create --arch ...   # for that architecture")
 			continue
 		}
@@ -128,14 +130,14 @@ func (s *packageSource) findings(r *preflight.Report) []preflight.Finding {
 				return asFile || asPackage
 			})
 			if len(missing) > 0 {
-				addError("package-missing", h,
+				addError(check.PackageMissing, h,
 					fmt.Sprintf("lacks the CNI plug-ins %s, and so does bundle %s", strings.Join(missing, ", "), s.inv.Cluster.Bundle),
 					"kubeinit bundle create --binaries DIR ...   # with the plug-ins in DIR/cni")
 			}
 		}
 		for _, name := range programs {
 			if _, installed := hr.Facts.Versions[name]; !installed && !s.bundleHas(h, hr.Facts, name) {
-				addError("package-missing", h, fmt.Sprintf("has no %s, and neither has bundle %s", name, s.inv.Cluster.Bundle),
+				addError(check.PackageMissing, h, fmt.Sprintf("has no %s, and neither has bundle %s", name, s.inv.Cluster.Bundle),
 					"kubeinit bundle create --deb ...   # with its package, or install it on "+h.Name)
 			}
 		}

@@ -123,7 +123,7 @@ func TestHostsLackOnlyWhatTheBundleDoesNotBring(t *testing.T) {
 			continue
 		}
 		for i, f := range got {
-			if !strings.HasPrefix(f.Text, tt.want[i]) || f.Fix == "" || f.ID == "" {
+			if !strings.HasPrefix(f.Text, tt.want[i]) || f.Fix == "" || f.ID.String() == "" {
 				t.Errorf("%s: %+v, want %q", tt.name, f, tt.want[i])
 			}
 		}

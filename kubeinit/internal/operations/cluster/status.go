@@ -28,7 +28,7 @@ func Status(ctx context.Context, c Console, file string, ignore []string, show f
 			return err
 		}
 		for i, f := range state.Findings {
-			if slices.Contains(ignore, f.ID) {
+			if slices.Contains(ignore, f.ID.String()) {
 				state.Findings[i].Severity = preflight.SeverityWarning
 			}
 		}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/check"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/upgrade"
 )
@@ -69,7 +70,7 @@ func (u *Upgrade) Run(ctx context.Context, c Console) error {
 func upgradeFindings(findings []preflight.Finding) []preflight.Finding {
 	var old []string // the hosts that have binaries of the old version
 	findings = slices.DeleteFunc(slices.Clone(findings), func(f preflight.Finding) bool {
-		if f.ID != "package-version" {
+		if f.ID != check.PackageVersion {
 			return false
 		}
 		for _, h := range f.Hosts {
@@ -83,7 +84,7 @@ func upgradeFindings(findings []preflight.Finding) []preflight.Finding {
 		return findings
 	}
 	return append(findings, preflight.Finding{
-		ID: "package-version", Severity: preflight.SeverityError, Hosts: old,
+		ID: check.PackageVersion, Severity: preflight.SeverityError, Hosts: old,
 		Text: "the binaries of the new version are not installed, and source is preinstalled: " + strings.Join(old, ", "),
 		Fix:  "set source: packages or bundle in the inventory, and kubeinit replaces them host by host",
 	})

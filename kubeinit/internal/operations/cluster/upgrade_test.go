@@ -12,6 +12,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host/hosttest"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/check"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/semver"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight"
@@ -61,12 +62,14 @@ func TestContainerdIsRenewedWhereTheReleaseMustHaveIt(t *testing.T) {
 }
 
 func TestUpgradeMergesPackageVersionFindings(t *testing.T) {
-	other := preflight.Finding{ID: "swap-on", Hosts: []string{"a"}}
+	other := preflight.Finding{ID: check.SwapOn, Hosts: []string{"a"}}
 	if got := upgradeFindings([]preflight.Finding{other}); len(got) != 1 {
 		t.Errorf("got %+v", got)
 	}
-	got := upgradeFindings([]preflight.Finding{{ID: "package-version", Hosts: []string{"a", "b"}}, other, {ID: "package-version", Hosts: []string{"b"}}})
-	if len(got) != 2 || got[0].ID != "swap-on" || !strings.HasSuffix(got[1].Text, ": a, b") || !strings.Contains(got[1].Fix, "packages or bundle") {
+	got := upgradeFindings([]preflight.Finding{{ID: check.PackageVersion, Hosts: []string{"a", "b"}}, other,
+		{ID: check.PackageVersion, Hosts: []string{"b"}}})
+	if len(got) != 2 || got[0].ID != check.SwapOn || !strings.HasSuffix(got[1].Text, ": a, b") ||
+		!strings.Contains(got[1].Fix, "packages or bundle") {
 		t.Errorf("got %+v", got)
 	}
 }

@@ -17,7 +17,7 @@ func TestAdviceStopsOnlyTheInstallationThatItConcerns(t *testing.T) {
 		joined func(host string) bool
 		errors []string
 	}{
-		{"new cluster", func(string) bool { return false }, []string{"cpu-few", "etcd-rtt-high", "memory-small", TwoSites}},
+		{"new cluster", func(string) bool { return false }, []string{"cpu-few", "etcd-rtt-high", "memory-small", "quorum-two-sites"}},
 		{"new control plane", func(host string) bool { return host != "node01" }, []string{"cpu-few", "etcd-rtt-high", "memory-small"}},
 		{"new worker", func(host string) bool { return host != "node02" }, nil},
 		{"running cluster", func(string) bool { return true }, nil},
@@ -37,7 +37,7 @@ func TestAdviceStopsOnlyTheInstallationThatItConcerns(t *testing.T) {
 		var errors []string
 		for _, f := range findings {
 			if f.Severity == SeverityError {
-				errors = append(errors, f.ID)
+				errors = append(errors, f.ID.String())
 			}
 		}
 		if len(findings) != 4 || !slices.Equal(errors, tt.errors) {

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/check"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight/facts"
 )
@@ -12,23 +13,24 @@ import (
 // checkDuplicates reports hosts that share an identifier which must be unique: host name, machine ID, UUID or MAC address.
 func (ck *checker) checkDuplicates() {
 	for _, kind := range []struct {
-		id, text, fix string
-		severity      Severity
-		value         func(*inventory.Host, *facts.Facts) string
+		id        check.Check
+		text, fix string
+		severity  Severity
+		value     func(*inventory.Host, *facts.Facts) string
 	}{
 		{
-			"hostname-duplicate", "have the same host name, %s", "on all but one of them: hostnamectl set-hostname NAME", SeverityWarning,
+			check.HostnameDuplicate, "have the same host name, %s", "on all but one of them: hostnamectl set-hostname NAME", SeverityWarning,
 			func(_ *inventory.Host, f *facts.Facts) string { return f.Hostname },
 		}, {
-			"machine-id-duplicate", "have the same machine ID, %s, as cloned machines do",
+			check.MachineIDDuplicate, "have the same machine ID, %s, as cloned machines do",
 			"on all but one of them: rm /etc/machine-id && systemd-machine-id-setup && reboot   # unless the inventory lists one machine twice", SeverityError,
 			func(_ *inventory.Host, f *facts.Facts) string { return f.MachineID },
 		}, {
-			"uuid-duplicate", "have the same hardware UUID, %s, as cloned virtual machines do",
+			check.UUIDDuplicate, "have the same hardware UUID, %s, as cloned virtual machines do",
 			"give each virtual machine its own UUID in the hypervisor", SeverityWarning,
 			func(_ *inventory.Host, f *facts.Facts) string { return f.UUID },
 		}, {
-			"mac-duplicate", "have the same MAC address, %s",
+			check.MACDuplicate, "have the same MAC address, %s",
 			"give each virtual machine its own MAC address in the hypervisor", SeverityWarning, nodeMAC,
 		},
 	} {
@@ -58,8 +60,8 @@ func (ck *checker) checkDuplicates() {
 // areContainers reports whether a duplicate is harmless, because the hosts are containers on one machine. That applies only
 // to the finding uuid-duplicate. It is assumed if all nodes and load balancers share the hardware UUID, and each has its own
 // machine ID.
-func (ck *checker) areContainers(id string, hosts []string) bool {
-	if id != "uuid-duplicate" {
+func (ck *checker) areContainers(id check.Check, hosts []string) bool {
+	if id != check.UUIDDuplicate {
 		return false
 	}
 	seen := make(map[string]bool)
@@ -126,7 +128,7 @@ func (ck *checker) checkClocks() {
 		if offset < 0 {
 			direction = "behind"
 		}
-		ck.add("clock-skew", SeverityError, []string{name},
+		ck.add(check.ClockSkew, SeverityError, []string{name},
 			fmt.Sprintf("the clock of %s is %s %s that of %s; certificates and etcd tolerate at most 1 s of clock skew", name, round(offset.Abs()), direction, reference),
 			fmt.Sprintf("on %s: timedatectl set-ntp true   # or: date -s @$(ssh %s date +%%s)", name, reference))
 	}

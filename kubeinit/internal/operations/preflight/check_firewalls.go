@@ -6,6 +6,7 @@ import (
 	"net/netip"
 	"slices"
 
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/check"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight/facts"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight/firewall"
@@ -29,7 +30,7 @@ func (k *hostChecker) checkForwarding() {
 			}
 		}
 		if len(rules) > 0 {
-			k.addf("firewall-forward-drop", SeverityError, firewall.AcceptIn(k.facts, c, rules),
+			k.addf(check.FirewallForwardDrop, SeverityError, firewall.AcceptIn(k.facts, c, rules),
 				"drops forwarded packets: chain %s of table %s %s drops or rejects by default",
 				cmp.Or(c.Chain, "?"), c.Family, cmp.Or(c.Table, "?"))
 		}
@@ -38,9 +39,13 @@ func (k *hostChecker) checkForwarding() {
 
 // checkFirewalls names ufw or firewalld on the hosts where other findings show blocked traffic.
 func (ck *checker) checkFirewalls() {
+	blocking := []check.Check{
+		check.FirewallForwardDrop, check.PathMissing, check.PortFiltered, check.PortRefused,
+		check.PortUnreachable, check.ProbeFiltered, check.MeshPortClosed,
+	}
 	blocked := map[string]bool{}
 	for _, f := range ck.findings {
-		if slices.Contains([]string{"firewall-forward-drop", "path-missing", "port-filtered", "port-refused", "port-unreachable", "probe-filtered", "mesh-port-closed"}, f.ID) {
+		if slices.Contains(blocking, f.ID) {
 			for _, name := range f.Hosts {
 				blocked[name] = true
 			}
@@ -54,7 +59,8 @@ func (ck *checker) checkFirewalls() {
 			}
 		}
 		if len(hosts) > 0 {
-			ck.add("firewall-active", SeverityWarning, hosts, fmt.Sprintf("%s is active on %s, where traffic of the cluster is blocked", program, list(hosts)),
+			ck.add(check.FirewallActive, SeverityWarning, hosts,
+				fmt.Sprintf("%s is active on %s, where traffic of the cluster is blocked", program, list(hosts)),
 				"kubeinit check -f FILE --firewall "+program+"   # prints all commands for each host; run them there")
 		}
 	}

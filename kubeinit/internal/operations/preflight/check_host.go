@@ -9,6 +9,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/kubeinit/internal/config/containerd"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/check"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/etcdtune"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight/facts"
@@ -45,7 +46,8 @@ type hostChecker struct {
 func (ck *checker) checkHost(h *inventory.Host) {
 	r := ck.reports[h.Name]
 	if r.FactsError != "" {
-		ck.add("facts-unreadable", SeverityWarning, []string{h.Name}, fmt.Sprintf("%s reports facts that cannot be parsed: %s", h.Name, r.FactsError),
+		ck.add(check.FactsUnreadable, SeverityWarning, []string{h.Name},
+			fmt.Sprintf("%s reports facts that cannot be parsed: %s", h.Name, r.FactsError),
 			"install iproute2, nftables and coreutils on "+h.Name+", then check again")
 	}
 	if r.Facts == nil {
@@ -60,9 +62,9 @@ func (ck *checker) checkHost(h *inventory.Host) {
 		}
 		// If the agent could not be uploaded, the error may bring its own fix, after the separator FixFollows.
 		if cause, localFix, known := strings.Cut(r.AgentError, FixFollows); known && r.NoAgent {
-			ck.add("agent-failed", SeverityError, []string{h.Name}, h.Name+" "+cause, localFix) // to be typed on the workstation
+			ck.add(check.AgentFailed, SeverityError, []string{h.Name}, h.Name+" "+cause, localFix) // to be typed on the workstation
 		} else {
-			k.addf("agent-failed", SeverityError, fix, "could not run the probes: %s", r.AgentError)
+			k.addf(check.AgentFailed, SeverityError, fix, "could not run the probes: %s", r.AgentError)
 		}
 	}
 	k.checkForwarding()
@@ -83,7 +85,7 @@ func (ck *checker) checkHost(h *inventory.Host) {
 
 // addf adds a finding of the host, or merges it with the same finding of other hosts. fix is a command to run on the host.
 // The text is a sentence without its subject, which is the host's name.
-func (k *hostChecker) addf(id string, s Severity, fix, format string, args ...any) {
+func (k *hostChecker) addf(id check.Check, s Severity, fix, format string, args ...any) {
 	k.addOrMerge(findingKey{id, s, fmt.Sprintf(format, args...), fix}, k.name)
 }
 
@@ -91,7 +93,7 @@ func (k *hostChecker) addf(id string, s Severity, fix, format string, args ...an
 // of the host has the nodeIP.
 func (k *hostChecker) checkAddress() (found bool) {
 	if k.agent != nil && len(k.agent.Duplicates) > 0 {
-		k.addf("address-duplicate", SeverityError,
+		k.addf(check.AddressDuplicate, SeverityError,
 			"ip neigh show "+k.host.NodeIP.String()+"   # then find the machine with "+k.agent.Duplicates[0]+" and give it another address",
 			"shares its address %s with another machine on its LAN, %s", k.host.NodeIP, list(k.agent.Duplicates))
 	}
@@ -101,18 +103,18 @@ func (k *hostChecker) checkAddress() (found bool) {
 		}
 		found = true
 		if a.Refused { // duplicate address detection has failed
-			k.addf("address-duplicate", SeverityError, "ip address show dev "+a.Interface,
+			k.addf(check.AddressDuplicate, SeverityError, "ip address show dev "+a.Interface,
 				"shares its address %s with another machine: the kernel refused it on %s", k.host.NodeIP, a.Interface)
 		}
 	}
 	if !found && !k.isOutside(k.name) { // a host that has yet to join the mesh gets its nodeIP from meshd
-		k.addf("address-missing", SeverityError, "ip -brief address   # then correct nodeIP in the inventory, or the host",
+		k.addf(check.AddressMissing, SeverityError, "ip -brief address   # then correct nodeIP in the inventory, or the host",
 			"has no interface with its nodeIP %s", k.host.NodeIP)
 	}
 	second := k.host.SecondIP // the nodeIP of the other address family, in a dual-stack cluster
 	hasSecond := slices.ContainsFunc(k.facts.Addresses, func(a facts.Address) bool { return a.Prefix.Addr().WithZone("") == second })
 	if second.IsValid() && !hasSecond {
-		k.addf("address-missing", SeverityError, "ip -brief address   # then correct nodeIP in the inventory, or the host",
+		k.addf(check.AddressMissing, SeverityError, "ip -brief address   # then correct nodeIP in the inventory, or the host",
 			"has no interface with its nodeIP %s", second)
 	}
 	if k.host.IsNode() && !k.hasDefaultRoute() {
@@ -120,7 +122,7 @@ func (k *hostChecker) checkAddress() (found bool) {
 		if k.host.NodeIP.Is6() {
 			family = "-6"
 		}
-		k.addf("route-default-missing", SeverityError, "ip "+family+" route add default via ROUTER   # and in the network configuration",
+		k.addf(check.RouteDefaultMissing, SeverityError, "ip "+family+" route add default via ROUTER   # and in the network configuration",
 			"has no default route: kubelet and the API server use it to choose their addresses, and Service traffic needs it")
 	}
 	return found
@@ -135,24 +137,24 @@ func (k *hostChecker) hasDefaultRoute() bool {
 // checkSystem checks systemd, time synchronisation, SELinux, /etc/hosts and the clock.
 func (k *hostChecker) checkSystem() {
 	if k.facts.PID1 != "systemd" {
-		k.addf("systemd-missing", SeverityError, "ps -p 1   # boot the host with systemd: kubeinit installs units",
+		k.addf(check.SystemdMissing, SeverityError, "ps -p 1   # boot the host with systemd: kubeinit installs units",
 			"runs %s as PID 1 instead of systemd", orUnknown(k.facts.PID1))
 	}
 	timeServices := []string{"systemd-timesyncd", "chrony", "chronyd", "ntp", "ntpd", "ntpsec", "openntpd"}
 	if !slices.ContainsFunc(timeServices, func(u string) bool { return k.facts.Units[u].Active == "active" }) {
-		k.addf("time-sync-missing", SeverityNote, k.facts.InstallCommand("systemd-timesyncd")+" && timedatectl set-ntp true",
+		k.addf(check.TimeSyncMissing, SeverityNote, k.facts.InstallCommand("systemd-timesyncd")+" && timedatectl set-ntp true",
 			"has no time synchronisation service")
 	}
 	if k.facts.SELinuxEnforcing { // kubernetes.io/docs/setup/production-environment/tools/kubeadm/install-kubeadm
-		k.addf("selinux-enforcing", SeverityError, "setenforce 0 && sed -i 's/^SELINUX=enforcing$/SELINUX=permissive/' /etc/selinux/config",
+		k.addf(check.SELinuxEnforcing, SeverityError, "setenforce 0 && sed -i 's/^SELINUX=enforcing$/SELINUX=permissive/' /etc/selinux/config",
 			"enforces SELinux, but kubeadm and the API proxy need the permissive mode")
 	}
 	if k.facts.HostsRewritten {
-		k.addf("hosts-rewritten", SeverityNote, "kubeinit apply   # from the workstation; it adds the name to cloud-init's template",
+		k.addf(check.HostsRewritten, SeverityNote, "kubeinit apply   # from the workstation; it adds the name to cloud-init's template",
 			"loses the API's name at each boot: cloud-init rewrites /etc/hosts")
 	}
 	if k.agent != nil && k.agent.ClockError != "" {
-		k.addf("clock-unknown", SeverityWarning, "date +%s.%N", "does not report its time: %s", k.agent.ClockError)
+		k.addf(check.ClockUnknown, SeverityWarning, "date +%s.%N", "does not report its time: %s", k.agent.ClockError)
 	}
 }
 
@@ -182,13 +184,13 @@ func (k *hostChecker) checkPorts() {
 				continue
 			}
 			reported = append(reported, s.Port)
-			k.addf("port-in-use", SeverityError, fmt.Sprintf("ss -Htlnp sport = :%d   # then stop that service", s.Port),
+			k.addf(check.PortInUse, SeverityError, fmt.Sprintf("ss -Htlnp sport = :%d   # then stop that service", s.Port),
 				"has port %d, which the %s needs, in use by %s", s.Port, s.Name, orUnknown(l.Process))
 		}
 		// The agent may have found a port in use for which the facts list no listener.
 		if k.agent != nil && slices.Contains(k.agent.Busy, s.Port) && !started && !slices.Contains(reported, s.Port) {
 			reported = append(reported, s.Port)
-			k.addf("port-in-use", SeverityError, fmt.Sprintf("ss -Htlnp sport = :%d   # then stop that service", s.Port),
+			k.addf(check.PortInUse, SeverityError, fmt.Sprintf("ss -Htlnp sport = :%d   # then stop that service", s.Port),
 				"has port %d, which the %s needs, in use by an unknown process", s.Port, s.Name)
 		}
 	}
@@ -198,10 +200,10 @@ func (k *hostChecker) checkPorts() {
 // a warning while a quarter of that space is left.
 func (k *hostChecker) addDiskFull(free, need int64, fix, text string) {
 	if k.facts.Member && free >= need/4 {
-		k.addf("disk-full", SeverityWarning, fix, "%s for an installation", text)
+		k.addf(check.DiskFull, SeverityWarning, fix, "%s for an installation", text)
 		return
 	}
-	k.addf("disk-full", SeverityError, fix+"   # free some space, or pass --ignore disk-full to apply", "%s", text)
+	k.addf(check.DiskFull, SeverityError, fix+"   # free some space, or pass --ignore disk-full to apply", "%s", text)
 }
 
 // checkResources checks the CPUs, the memory, the free disk space and, on a control plane, the fsync latency.
@@ -210,12 +212,12 @@ func (k *hostChecker) checkResources() {
 	if k.host.IsControlPlane() {
 		memory = minControlPlaneMemory
 		if k.facts.CPUs < minControlPlaneCPUs {
-			k.addf("cpu-few", SeverityError, "nproc   # give it another CPU, or another role",
+			k.addf(check.CPUFew, SeverityError, "nproc   # give it another CPU, or another role",
 				"has %d CPU, and a control plane needs %d", k.facts.CPUs, minControlPlaneCPUs)
 		}
 	}
 	if k.facts.Memory < memory {
-		k.addf("memory-small", SeverityError, "free -m   # give it more memory, or another role",
+		k.addf(check.MemorySmall, SeverityError, "free -m   # give it more memory, or another role",
 			"has %d MiB of memory, and its roles need %d", k.facts.Memory>>20, memory>>20)
 	}
 	if k.facts.DiskFree < minDisk {
@@ -229,7 +231,9 @@ func (k *hostChecker) checkResources() {
 		}
 	}
 	if k.host.IsControlPlane() && k.agent != nil && k.agent.Fsync > etcdtune.MaxFsync {
-		k.addf("fsync-slow", SeverityWarning, "fio --rw=write --ioengine=sync --fdatasync=1 --directory=/var/lib --size=22m --bs=2300 --name=etcd   # and put /var/lib/etcd on a faster disk",
+		k.addf(check.FsyncSlow, SeverityWarning,
+			"fio --rw=write --ioengine=sync --fdatasync=1 --directory=/var/lib --size=22m --bs=2300 --name=etcd   # and put /var/lib/etcd on "+
+				"a faster disk",
 			"has an fsync latency of %s (99th percentile), but etcd needs at most %s", round(k.agent.Fsync), etcdtune.MaxFsync)
 	}
 }
@@ -257,14 +261,16 @@ func (k *hostChecker) checkContainerd() {
 		k.checkContainerdConfig()
 	}
 	if existing && k.facts.Cgroupfs {
-		k.addf("containerd-cgroupfs", SeverityWarning, "set SystemdCgroup = true in the runc options of /etc/containerd/config.toml, then: systemctl restart containerd",
+		k.addf(check.ContainerdCgroupfs, SeverityWarning,
+			"set SystemdCgroup = true in the runc options of /etc/containerd/config.toml, then: systemctl restart containerd",
 			"runs containerd without SystemdCgroup = true: with two cgroup managers, pods restart at random")
 	}
 	s := k.inv.Site(k.host.Site)
 	siteLacksProxy := s != nil && s.HTTPProxy == ""
 	pullsImages := k.inv.Cluster.Source != inventory.SourceBundle
 	if k.facts.ProxyUnused && siteLacksProxy && pullsImages {
-		k.addf("proxy-unused", SeverityWarning, "grep -i https_proxy /etc/environment   # then set this URL as httpProxy: of site "+s.Name+" in the inventory",
+		k.addf(check.ProxyUnused, SeverityWarning,
+			"grep -i https_proxy /etc/environment   # then set this URL as httpProxy: of site "+s.Name+" in the inventory",
 			"has an HTTPS proxy for logins, but containerd would pull images without it")
 	}
 	u, known := k.facts.Units["containerd"]
@@ -278,7 +284,7 @@ func (k *hostChecker) checkContainerd() {
 	case existing:
 		severity, text = SeverityError, "does not run containerd, it is %s, and containerd: {mode: existing} leaves it unchanged"
 	}
-	k.addf("containerd-down", severity, "systemctl unmask containerd; systemctl enable --now containerd; journalctl -u containerd -n 20",
+	k.addf(check.ContainerdDown, severity, "systemctl unmask containerd; systemctl enable --now containerd; journalctl -u containerd -n 20",
 		text, orUnknown(u.Active))
 }
 
@@ -287,7 +293,8 @@ func (k *hostChecker) checkContainerd() {
 func (k *hostChecker) checkContainerdConfig() {
 	c := k.facts.Containerd
 	add := func(edit, format string, args ...any) {
-		k.addf("containerd-config", SeverityError, edit+" in "+containerd.File+", then: systemctl restart containerd   # or set containerd: managed in the inventory", format, args...)
+		k.addf(check.ContainerdConfig, SeverityError,
+			edit+" in "+containerd.File+", then: systemctl restart containerd   # or set containerd: managed in the inventory", format, args...)
 	}
 	if c.Error != "" {
 		add("correct the error", "has a containerd configuration that does not load: %s", c.Error)
@@ -317,13 +324,13 @@ func (k *hostChecker) checkNameservers() {
 	}
 	switch {
 	case len(servers) == 0 && file != "/etc/resolv.conf":
-		k.addf("resolv-empty", SeverityError, "resolvectl dns INTERFACE ADDRESS   # and in the network configuration",
+		k.addf(check.ResolvEmpty, SeverityError, "resolvectl dns INTERFACE ADDRESS   # and in the network configuration",
 			"has no name server in %s, and CoreDNS does not start without one", file)
 	case len(servers) == 0:
-		k.addf("resolv-empty", SeverityError, "echo nameserver ADDRESS >> /etc/resolv.conf",
+		k.addf(check.ResolvEmpty, SeverityError, "echo nameserver ADDRESS >> /etc/resolv.conf",
 			"has no name server in /etc/resolv.conf, and CoreDNS does not start without one")
 	case allLoopback(servers):
-		k.addf("resolv-loopback", SeverityError, "resolvectl status   # or write a name server that pods reach into "+file,
+		k.addf(check.ResolvLoopback, SeverityError, "resolvectl status   # or write a name server that pods reach into "+file,
 			"has only %s in %s, so CoreDNS would forward queries to itself", list(servers), file)
 	}
 }
@@ -345,7 +352,7 @@ func (k *hostChecker) checkLeftovers() {
 	if !slices.ContainsFunc(k.facts.Leftovers, func(file string) bool { return strings.HasPrefix(file, "/var/lib/etcd/") }) {
 		reset += " --skip-phases=remove-etcd-member" // that phase empties /var/lib/etcd
 	}
-	k.addf("leftovers", SeverityError,
+	k.addf(check.Leftovers, SeverityError,
 		reset+" && rm -rf --one-file-system "+host.Quote(k.facts.Leftovers...)+"   # only if that cluster is no longer needed",
 		"has files of another cluster: %s", list(k.facts.Leftovers))
 }

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/planetmesh/planetmesh/internal/text/textfmt"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/check"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight/firewall"
 )
@@ -56,11 +57,11 @@ func (ck *checker) checkMeshPort() {
 		switch {
 		case !allLost(p): // datagrams arrive, or the direction was not measured
 		case p.To == founder:
-			ck.add("mesh-port-closed", SeverityError, []string{p.To},
+			ck.add(check.MeshPortClosed, SeverityError, []string{p.To},
 				fmt.Sprintf("%s does not reach its issuer %s on UDP port %d", p.From, p.To, firewall.MeshPort),
 				ck.openMeshPort(p.To, p.To))
 		case p.From != founder && back > i && allLost(&ck.report.Outside[back]): // back > i reports each pair once
-			ck.add("mesh-port-closed", SeverityError, []string{p.From, p.To},
+			ck.add(check.MeshPortClosed, SeverityError, []string{p.From, p.To},
 				fmt.Sprintf("%s and %s do not reach each other on UDP port %d, so the mesh will have no path between them", p.From, p.To, firewall.MeshPort),
 				ck.openMeshPort(p.To, "one of them"))
 		}
@@ -101,7 +102,7 @@ func (ck *checker) checkSameMesh() {
 					first = r
 				}
 				if m, want := r.Facts.Mesh, first.Facts.Mesh; m.ID != want.ID {
-					ck.add("mesh-foreign", SeverityError, []string{name},
+					ck.add(check.MeshForeign, SeverityError, []string{name},
 						fmt.Sprintf("%s is a member of another mesh: %s (%.10s), and %s is in %s (%.10s)",
 							name, m.Name, m.ID, first.Name, want.Name, want.ID),
 						fmt.Sprintf("on %s: systemctl disable --now meshd; mv /var/lib/meshd /var/lib/meshd.old   # if that mesh is no longer needed; then it can join", name))
@@ -117,7 +118,7 @@ func (ck *checker) addOutsideNote(hosts []string) {
 		return
 	}
 	verb := textfmt.Plural(len(hosts), "is", "are")
-	ck.add("mesh-outside", SeverityNote, hosts,
+	ck.add(check.MeshOutside, SeverityNote, hosts,
 		fmt.Sprintf("%s %s not in the mesh yet, so those paths are not measured", list(hosts), verb),
 		fmt.Sprintf("kubeinit apply   # adds them to the mesh first; they need UDP port %d from each other", firewall.MeshPort))
 }

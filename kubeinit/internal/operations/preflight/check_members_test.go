@@ -46,7 +46,7 @@ func newMembers() *scenario {
 func (x *scenario) summaries() []string {
 	var out []string
 	for _, f := range Findings(x.r, x.inv) {
-		out = append(out, f.ID+": "+f.Text+" | "+f.Fix)
+		out = append(out, f.ID.String()+": "+f.Text+" | "+f.Fix)
 	}
 	return out
 }

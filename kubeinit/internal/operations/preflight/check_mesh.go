@@ -6,6 +6,7 @@ import (
 	"net/netip"
 	"slices"
 
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/check"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight/facts"
 )
@@ -48,17 +49,18 @@ func (ck *checker) checkGateways() map[string][]netip.Prefix {
 			switch {
 			case r == nil || r.Facts == nil: // another finding says why the facts are missing
 			case ck.isRevoked(name):
-				ck.add("mesh-revoked", SeverityError, []string{name}, name+" is no longer a member of the mesh: "+r.Facts.Mesh.Excluded,
+				ck.add(check.MeshRevoked, SeverityError, []string{name}, name+" is no longer a member of the mesh: "+r.Facts.Mesh.Excluded,
 					"kubeinit reset -f FILE "+name+" && kubeinit apply -f FILE")
 			case r.Facts.Mesh != nil:
 				announced[name] = r.Facts.Mesh.Announced
 			case ck.isOutside(name):
 				outside = append(outside, name)
 			case ck.inv.Sites[i].Mesh == inventory.MeshNode:
-				ck.add("mesh-down", SeverityError, []string{name}, name+" is a member of the mesh, and meshd does not run there",
+				ck.add(check.MeshDown, SeverityError, []string{name}, name+" is a member of the mesh, and meshd does not run there",
 					"on "+name+": systemctl start meshd && meshd status")
 			case ck.inv.Sites[i].Mesh == inventory.MeshMeshd:
-				ck.add("mesh-down", SeverityError, []string{name}, fmt.Sprintf("%s is the gateway of site %s, and meshd does not run there", name, ck.inv.Sites[i].Name),
+				ck.add(check.MeshDown, SeverityError, []string{name},
+					fmt.Sprintf("%s is the gateway of site %s, and meshd does not run there", name, ck.inv.Sites[i].Name),
 					"on "+name+": systemctl start meshd && meshd status")
 			}
 		}
@@ -98,7 +100,7 @@ func (ck *checker) checkAnnouncements(s *inventory.Site, announced map[string][]
 		hosts, addr = findUnannounced(func(h *inventory.Host) netip.Addr { return h.SecondIP })
 	}
 	if len(hosts) > 0 {
-		ck.add("address-not-announced", SeverityError, hosts,
+		ck.add(check.AddressNotAnnounced, SeverityError, hosts,
 			fmt.Sprintf("no gateway announces a route to %s of %s, so other sites do not reach it", addr, list(hosts)),
 			fmt.Sprintf("on the gateway of site %s: meshd routes   # then add a prefix with %s to announce: in meshd.yaml, or correct nodeIP", s.Name, addr))
 	}
@@ -151,13 +153,13 @@ func (ck *checker) checkSiteReachability(announced map[string][]netip.Prefix) {
 			return o.silent && u.silent && o.from == u.to && o.to == u.from && slices.Contains(u.to.Gateways, o.gateway)
 		})
 		if reverse < 0 {
-			ck.add("mesh-no-route", SeverityError, []string{u.gateway},
+			ck.add(check.MeshNoRoute, SeverityError, []string{u.gateway},
 				fmt.Sprintf("the gateway %s of site %s does not reach site %s: %s", u.gateway, u.from.Name, u.to.Name, u.why), fix)
 			continue
 		}
 		other := &unreachable[reverse]
 		reported[other] = true
-		ck.add("mesh-no-route", SeverityError, []string{u.gateway, other.gateway},
+		ck.add(check.MeshNoRoute, SeverityError, []string{u.gateway, other.gateway},
 			fmt.Sprintf("the gateways %s of site %s and %s of site %s do not reach each other, so nothing passes between these sites",
 				u.gateway, u.from.Name, other.gateway, u.to.Name),
 			fix+"   # then let the UDP ports of meshd pass between the two")
@@ -283,7 +285,7 @@ func (ck *checker) checkRelays() {
 					continue
 				}
 				noted[[2]string{m.Gateway, p.Gateway}] = true
-				ck.add("mesh-relayed", SeverityNote, []string{name},
+				ck.add(check.MeshRelayed, SeverityNote, []string{name},
 					fmt.Sprintf("%s reaches %s of site %s through a relay", name, p.Gateway, p.Site),
 					fmt.Sprintf("on %s: meshd ping %s   # and open the UDP port of one of the two, or name an endpoint that can be reached", name, p.Gateway))
 			}

@@ -4,6 +4,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/check"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/needs"
 )
@@ -18,29 +19,29 @@ func (k *hostChecker) requirements() []needs.Need {
 // checkKernel checks swap, the cgroup version and controllers, the kernel modules and the kernel's version.
 func (k *hostChecker) checkKernel() {
 	if len(k.facts.Swap) > 0 {
-		k.addf("swap-on", SeverityError, disableSwap(k.facts), "has swap on %s, and kubelet does not start with swap", list(k.facts.Swap))
+		k.addf(check.SwapOn, SeverityError, disableSwap(k.facts), "has swap on %s, and kubelet does not start with swap", list(k.facts.Swap))
 	} else if sources, fix := swapAtBoot(k.facts); len(sources) > 0 {
-		k.addf("swap-at-boot", SeverityWarning, fix, "turns swap on at the next boot (%s), and kubelet does not start with swap", list(sources))
+		k.addf(check.SwapAtBoot, SeverityWarning, fix, "turns swap on at the next boot (%s), and kubelet does not start with swap", list(sources))
 	}
 	switch {
 	case k.facts.CgroupVersion == 2: // as Kubernetes wants
 	case k.inv.Cluster.AllowCgroupV1:
-		k.addf("cgroup-v1", SeverityNote, "findmnt /sys/fs/cgroup   # cgroup2 is what Kubernetes needs",
+		k.addf(check.CgroupV1, SeverityNote, "findmnt /sys/fs/cgroup   # cgroup2 is what Kubernetes needs",
 			"has cgroup v1, which allowCgroupV1 accepts")
 	default:
-		k.addf("cgroup-v1", SeverityError,
+		k.addf(check.CgroupV1, SeverityError,
 			bootWith(k.facts, "systemd.unified_cgroup_hierarchy=1")+"   # or set allowCgroupV1: true in the inventory",
 			"has cgroup v1, which Kubernetes has deprecated")
 	}
 	all := k.requirements()
 	for _, c := range needs.Names(all, needs.Controller) {
 		if !slices.Contains(k.facts.Controllers, c) {
-			k.addf("cgroup-controller-missing", SeverityError, withController(k.facts, c), "has no cgroup controller %s", c)
+			k.addf(check.CgroupControllerMissing, SeverityError, withController(k.facts, c), "has no cgroup controller %s", c)
 		}
 	}
 	for _, m := range needs.Names(all, needs.Module) {
 		if s := k.facts.Modules[m]; s != "present" && s != "loadable" {
-			k.addf("module-missing", SeverityError, withModule(k.facts, m), "has a kernel without the module %s", m)
+			k.addf(check.ModuleMissing, SeverityError, withModule(k.facts, m), "has a kernel without the module %s", m)
 		}
 	}
 	// Only the highest version that the kernel lacks is reported, because that is the version to install.
@@ -52,7 +53,7 @@ func (k *hostChecker) checkKernel() {
 		if n.NFTables {
 			fix += "   # or set kubeProxy: {mode: iptables} in the inventory"
 		}
-		k.addf("kernel-old", severityOf(n), fix, "has Linux %s, and %s: want %s or later", k.facts.Kernel, n.Why, n.Least)
+		k.addf(check.KernelOld, severityOf(n), fix, "has Linux %s, and %s: want %s or later", k.facts.Kernel, n.Why, n.Least)
 		return
 	}
 }
@@ -78,7 +79,7 @@ func (k *hostChecker) checkPrograms() {
 	c := &k.inv.Cluster
 	preinstalled := c.Source == inventory.SourcePreinstalled || c.Source == ""
 	if c.Source == inventory.SourceAPT && k.facts.RPM() {
-		k.addf("package-source", SeverityError, "cat /etc/os-release   # then set source: packages in the inventory",
+		k.addf(check.PackageSource, SeverityError, "cat /etc/os-release   # then set source: packages in the inventory",
 			"runs %s, which has no apt", k.facts.OS)
 	}
 	for _, n := range k.requirements() {
@@ -98,9 +99,9 @@ func (k *hostChecker) checkPrograms() {
 			if isRuntime {
 				fix += orSource
 			}
-			k.addf("package-missing", SeverityError, fix, "has no %s: %s", n.Name, n.Why)
-		case !anyVersion && installed && needs.Older(v, n.Least):
-			k.addf(n.Name+"-old", severityOf(n), "install "+n.Name+" "+n.Least+" or later, following its documentation",
+			k.addf(check.PackageMissing, SeverityError, fix, "has no %s: %s", n.Name, n.Why)
+		case !anyVersion && installed && needs.Older(v, n.Least): // only containerd has a need with a version
+			k.addf(check.ContainerdOld, severityOf(n), "install "+n.Name+" "+n.Least+" or later, following its documentation",
 				"has %s %s, and %s", n.Name, v, n.Why)
 		}
 	}
@@ -114,9 +115,9 @@ func (k *hostChecker) checkPrograms() {
 		v, installed := k.facts.Versions[p]
 		switch {
 		case !installed:
-			k.addf("package-missing", SeverityError, k.facts.InstallVersionCommand(p, c.Version)+orSource, "has no %s", p)
+			k.addf(check.PackageMissing, SeverityError, k.facts.InstallVersionCommand(p, c.Version)+orSource, "has no %s", p)
 		case !k.isWantedVersion(v) && p != "kubectl": // kubectl tolerates a version skew
-			k.addf("package-version", SeverityError, k.facts.InstallVersionCommand(p, c.Version)+"   # or correct version: in the inventory",
+			k.addf(check.PackageVersion, SeverityError, k.facts.InstallVersionCommand(p, c.Version)+"   # or correct version: in the inventory",
 				"has %s %s, and the inventory says %s", p, v, c.Version)
 		}
 	}
@@ -126,13 +127,13 @@ func (k *hostChecker) checkPrograms() {
 // Package cluster compares a bundle with the hosts.
 func (k *hostChecker) checkPodNetworkPrograms(preinstalled bool) {
 	if _, installed := k.facts.Versions["nft"]; !installed && preinstalled {
-		k.addf("package-missing", SeverityError, k.facts.InstallCommand("nftables"), "has no nft: the pod network loads its rules with it")
+		k.addf(check.PackageMissing, SeverityError, k.facts.InstallCommand("nftables"), "has no nft: the pod network loads its rules with it")
 	}
 	// The kubelet's package depends on the plug-ins, so a package manager installs them only together with the kubelet.
 	_, hasKubelet := k.facts.Versions["kubelet"]
 	staysMissing := preinstalled || (hasKubelet && k.inv.Cluster.Source.Packaged())
 	if len(k.facts.MissingPlugins) > 0 && staysMissing {
-		k.addf("package-missing", SeverityError, k.facts.InstallPlugins(),
+		k.addf(check.PackageMissing, SeverityError, k.facts.InstallPlugins(),
 			"has no %s in /opt/cni/bin: pods get their network from these CNI plug-ins", list(k.facts.MissingPlugins))
 	}
 }

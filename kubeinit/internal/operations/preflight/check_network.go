@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/check"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/etcdtune"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight/firewall"
@@ -146,7 +147,7 @@ func (n *networkChecker) checkUnmeasured() {
 			why = cmp.Or(why, n.pairs[d].Error)
 		}
 		text := "the path %s could not be measured: " + escape(why)
-		n.addNetwork("pair-unmeasured", SeverityWarning, []scope{s}, byPair, text, func(*scope) string {
+		n.addNetwork(check.PairUnmeasured, SeverityWarning, []scope{s}, byPair, text, func(*scope) string {
 			return "kubeinit check   # again, when the hosts are less busy"
 		})
 	}
@@ -169,10 +170,10 @@ func (n *networkChecker) checkConnectivity() {
 		if why := n.pairs[s.directions[0]].SendError; why != "" {
 			text += " (" + escape(why) + ")"
 		}
-		n.addNetwork("path-missing", SeverityError, []scope{s}, byPair, text, n.routeFix)
+		n.addNetwork(check.PathMissing, SeverityError, []scope{s}, byPair, text, n.routeFix)
 	}
 	filtered := n.where(n.isUDPFiltered)
-	n.addNetwork("probe-filtered", SeverityWarning, n.scopes(filtered, n.all, byDirection), byDirection,
+	n.addNetwork(check.ProbeFiltered, SeverityWarning, n.scopes(filtered, n.all, byDirection), byDirection,
 		fmt.Sprintf("TCP passes, but no datagram to UDP port %d arrives %%s, so latency, loss and MTU are not known", firewall.ProbePort),
 		func(s *scope) string { return n.openPortFix(s, "udp", firewall.ProbePort) })
 }
@@ -263,14 +264,16 @@ func (n *networkChecker) checkTCP() {
 		tried := n.where(func(p *Pair) bool { return portState(p, port) != "" })
 		for _, kind := range []struct {
 			state probe.PortState
-			id    string
+			id    check.Check
 			text  string
 		}{
-			{probe.PortRefused, "port-refused", "TCP port %d is refused %%s although the port is listening, so a firewall rejects it"},
-			{probe.PortFiltered, "port-filtered", "TCP port %d is filtered %%s: connections get no answer, so a firewall drops them"},
-			{probe.PortUnreachable, "port-unreachable", "TCP port %d is unreachable %%s: a router or a firewall on the path reports this"},
-			{probe.PortForeign, "port-foreign", "TCP port %d is answered by another program %%s: a proxy on the path, or another machine with the same address"},
-			{probe.PortSilent, "port-silent", "TCP port %d accepts connections %%s, but the probe got no answer in time: a host is overloaded, or a proxy holds the connection"},
+			{probe.PortRefused, check.PortRefused, "TCP port %d is refused %%s although the port is listening, so a firewall rejects it"},
+			{probe.PortFiltered, check.PortFiltered, "TCP port %d is filtered %%s: connections get no answer, so a firewall drops them"},
+			{probe.PortUnreachable, check.PortUnreachable, "TCP port %d is unreachable %%s: a router or a firewall on the path reports this"},
+			{probe.PortForeign, check.PortForeign,
+				"TCP port %d is answered by another program %%s: a proxy on the path, or another machine with the same address"},
+			{probe.PortSilent, check.PortSilent,
+				"TCP port %d accepts connections %%s, but the probe got no answer in time: a host is overloaded, or a proxy holds the connection"},
 		} {
 			bad := n.where(func(p *Pair) bool {
 				o := n.opposite(p)
@@ -341,7 +344,7 @@ func (n *networkChecker) checkLoss() {
 			o := n.opposite(p)
 			return n.lossSeverity(p) == severity && (o == nil || n.lossSeverity(o) == "")
 		})
-		n.addLoss("loss-one-way", severity, one, byDirection, " in one direction only, %s")
+		n.addLoss(check.LossOneWay, severity, one, byDirection, " in one direction only, %s")
 		both := n.where(func(p *Pair) bool {
 			o := n.opposite(p)
 			if o == nil || n.isDisconnected(p) { // checkConnectivity handles a disconnected pair
@@ -353,12 +356,12 @@ func (n *networkChecker) checkLoss() {
 			}
 			return min(out.rank(), back.rank()) == severity.rank() // the lower rank is the more severe
 		})
-		n.addLoss("loss-both-ways", severity, both, byPair, " in both directions, %s")
+		n.addLoss(check.LossBothWays, severity, both, byPair, " in both directions, %s")
 	}
 	reordered := n.where(func(p *Pair) bool {
 		return p.Received > 0 && float64(p.Reordered)/float64(p.Received) > reorderWarning
 	})
-	n.addNetwork("reordering", SeverityWarning, n.scopes(reordered, n.all, byDirection), byDirection,
+	n.addNetwork(check.Reordering, SeverityWarning, n.scopes(reordered, n.all, byDirection), byDirection,
 		"packets are reordered %s, which TCP treats as loss",
 		func(s *scope) string {
 			return "on the routers of that path: keep each flow on one path (per-flow ECMP, no per-packet balancing)" + mtrHint(s)
@@ -370,7 +373,7 @@ func mtrHint(s *scope) string { return fmt.Sprintf("; mtr -n %s shows it", s.dir
 
 // addLoss adds a finding for each scope of the lossy directions in bad. The finding begins with the scope's highest loss, and
 // continues with text.
-func (n *networkChecker) addLoss(id string, severity Severity, bad []Direction, directed bool, text string) {
+func (n *networkChecker) addLoss(id check.Check, severity Severity, bad []Direction, directed bool, text string) {
 	for _, s := range n.scopes(bad, n.all, directed) {
 		var worst float64
 		for _, d := range s.directions {
@@ -397,20 +400,20 @@ func (n *networkChecker) checkMTU() {
 	}
 	measured := n.where(func(p *Pair) bool { return p.Link > 0 })
 	one := n.where(func(p *Pair) bool { return hole(p) && !hole(n.opposite(p)) })
-	n.addMTU("mtu-one-way", one, measured, byDirection,
+	n.addMTU(check.MTUOneWay, one, measured, byDirection,
 		"packets longer than %d bytes are silently dropped %%s, in this direction only (PMTU black hole): large transfers stall")
 	both := n.where(func(p *Pair) bool { return hole(p) && hole(n.opposite(p)) })
-	n.addMTU("mtu-black-hole", both, measured, byPair,
+	n.addMTU(check.MTUBlackHole, both, measured, byPair,
 		"packets longer than %d bytes are silently dropped %%s (PMTU black hole): large transfers stall")
 	small := n.where(func(p *Pair) bool {
 		return p.Answered > 0 && p.Link > 0 && p.MTU < minUsefulMTU && !hole(p) && !hole(n.opposite(p))
 	})
-	n.addMTU("mtu-small", small, measured, byDirection, "no packets longer than %d bytes pass %%s, and pods need an MTU of at least 1280")
+	n.addMTU(check.MTUSmall, small, measured, byDirection, "no packets longer than %d bytes pass %%s, and pods need an MTU of at least 1280")
 }
 
 // addMTU adds a finding for each scope of the directions in bad. text has a %d for the scope's smallest MTU, and a %%s for
 // the phrase of the scope.
-func (n *networkChecker) addMTU(id string, bad, possible []Direction, directed bool, text string) {
+func (n *networkChecker) addMTU(id check.Check, bad, possible []Direction, directed bool, text string) {
 	for _, s := range n.withoutLossy(n.scopes(bad, possible, directed)) {
 		smallest := 1 << 20 // larger than any MTU
 		for _, d := range s.directions {
@@ -442,7 +445,7 @@ func (n *networkChecker) checkNATAndAsymmetry() {
 	bad := n.where(func(p *Pair) bool { return rewritten(p).IsValid() })
 	for _, s := range n.scopes(bad, n.all, byDirection) {
 		d := s.directions[0]
-		n.addNetwork("source-rewritten", SeverityError, []scope{s}, byDirection,
+		n.addNetwork(check.SourceRewritten, SeverityError, []scope{s}, byDirection,
 			fmt.Sprintf("packets %%s arrive with the source address %s instead of %s: there is NAT on the path", rewritten(n.pairs[d]), n.inv.Host(d.From).NodeIP),
 			func(*scope) string {
 				return fmt.Sprintf("on the router that has %s: exclude the prefixes of the other sites from masquerading (nft list ruleset | grep masquerade)", rewritten(n.pairs[d]))
@@ -454,7 +457,7 @@ func (n *networkChecker) checkNATAndAsymmetry() {
 	})
 	for _, s := range n.scopes(uneven, n.all, byPair) {
 		p := n.pairs[s.directions[0]]
-		n.addNetwork("route-asymmetric", SeverityWarning, []scope{s}, byPair,
+		n.addNetwork(check.RouteAsymmetric, SeverityWarning, []scope{s}, byPair,
 			fmt.Sprintf("routing is asymmetric %%s: hops from %s to %s: %d, back: %d", p.From, p.To, p.Hops, n.opposite(p).Hops),
 			func(*scope) string {
 				return fmt.Sprintf("on %s: traceroute -n %s   # and back from there; stateful firewalls drop flows that they see in one direction only", p.From, n.inv.Host(p.To).NodeIP)
@@ -491,7 +494,7 @@ func (n *networkChecker) addSlow(severity Severity, bad, possible []Direction, l
 		for _, d := range s.directions {
 			worst = max(worst, n.pairs[d].RTT.P50)
 		}
-		n.addNetwork("etcd-rtt-high", severity, []scope{s}, byPair,
+		n.addNetwork(check.EtcdRTTHigh, severity, []scope{s}, byPair,
 			fmt.Sprintf("a round trip takes %s %%s, but etcd needs at most %s: %s", round(worst), limit, what),
 			func(*scope) string {
 				sites := n.controlPlaneSites()

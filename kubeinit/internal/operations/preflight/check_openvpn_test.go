@@ -5,6 +5,7 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/check"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight/facts"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight/preflighttest"
@@ -19,7 +20,7 @@ func TestManuallyAnnouncedPodsDoNotOverlap(t *testing.T) {
 	overlaps := func() int {
 		n := 0
 		for _, f := range Findings(x.r, x.inv) {
-			if f.ID == "range-overlap" {
+			if f.ID == check.RangeOverlap {
 				n++
 			}
 		}

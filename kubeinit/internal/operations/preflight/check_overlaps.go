@@ -7,6 +7,7 @@ import (
 	"strconv"
 
 	"github.com/planetmesh/planetmesh/kubeinit/internal/config/podnet"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/check"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight/facts"
 )
@@ -51,7 +52,7 @@ func (ck *checker) checkOverlaps() {
 	}
 	for _, c := range order {
 		hosts := slices.Compact(found[c])
-		ck.add("range-overlap", SeverityError, hosts, fmt.Sprintf("%s overlaps the route to %s that %s has", c.what, c.route, list(hosts)),
+		ck.add(check.RangeOverlap, SeverityError, hosts, fmt.Sprintf("%s overlaps the route to %s that %s has", c.what, c.route, list(hosts)),
 			fmt.Sprintf("on %s: ip route show %s   # then remove the route, or choose another range in the inventory", hosts[0], c.route))
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/check"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight/facts"
 )
@@ -42,16 +43,16 @@ func (ck *checker) checkNextHop(s *inventory.Site) {
 	}
 	switch {
 	case len(holder) == 0 && !used:
-		ck.add("next-hop", SeverityError, slices.Clone(s.Gateways),
+		ck.add(check.NextHop, SeverityError, slices.Clone(s.Gateways),
 			fmt.Sprintf("no gateway of site %s has its nextHop %v, and no host there routes through that address", s.Name, s.NextHop),
 			"correct nextHop in the inventory, or start keepalived on "+list(s.Gateways))
 	case len(holder) == 0: // the address belongs to a router that is not a gateway with meshd
 	case len(active) == 1 && !slices.Contains(holder, active[0]):
-		ck.add("next-hop", SeverityError, active,
+		ck.add(check.NextHop, SeverityError, active,
 			fmt.Sprintf("%s is the active gateway of site %s, but %s has its nextHop %v, so the other sites drop the nodes' packets", active[0], s.Name, list(holder), s.NextHop),
 			"on "+active[0]+": systemctl restart keepalived   # its track script must be meshd health --prefix")
 	case len(withoutVRRP) > 0 && !slices.Contains(withoutVRRP, holder[0]):
-		ck.add("standby-without-vrrp", SeverityWarning, withoutVRRP,
+		ck.add(check.StandbyWithoutVRRP, SeverityWarning, withoutVRRP,
 			fmt.Sprintf("keepalived does not run on %s, so %v would not move there if %s failed", list(withoutVRRP), s.NextHop, holder[0]),
 			"on "+list(withoutVRRP)+": systemctl enable --now keepalived")
 	}

@@ -38,7 +38,7 @@ func TestNextHopMustLeadToTheActiveGateway(t *testing.T) {
 		tt.change(active, standby, r.Host("node01").Facts)
 		var ids []string
 		for _, f := range Findings(r, inv) {
-			ids = append(ids, f.ID)
+			ids = append(ids, f.ID.String())
 		}
 		if got := strings.Join(ids, " "); got != tt.want {
 			t.Errorf("%s: %q, want %q", name, got, tt.want)

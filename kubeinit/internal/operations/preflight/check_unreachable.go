@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/check"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight/facts"
 )
@@ -22,7 +23,7 @@ func (ck *checker) checkUnreachable() {
 		ck.absentSites[s.Name] = ck.skippedSite(s)
 		if hosts := ck.silentHostsOf(s); len(hosts) > 1 {
 			ck.absentSites[s.Name] = true
-			ck.add("site-unreachable", SeverityError, hosts,
+			ck.add(check.SiteUnreachable, SeverityError, hosts,
 				fmt.Sprintf("no host of site %s answers (%s)%s: %s", s.Name, list(hosts), ck.cutOffClause(s), ck.reports[hosts[0]].Error),
 				ck.siteFix(s))
 		}
@@ -112,18 +113,18 @@ var sudoUser = regexp.MustCompile(`user ([\w.@-]+)`)
 
 // addUnreachableHost adds the finding for a host that is not usable over SSH. r.Reason determines the ID and the fix.
 func (ck *checker) addUnreachableHost(h *inventory.Host, r *HostReport) {
-	id, text, fix := "host-unreachable", "is not usable over SSH", fmt.Sprintf("ssh %s true", sshTarget(h))
+	id, text, fix := check.HostUnreachable, "is not usable over SSH", fmt.Sprintf("ssh %s true", sshTarget(h))
 	switch r.Reason {
 	case ReasonKeyUnknown:
-		id, text, fix = "host-key-unknown", "has an unknown host key", r.Fix+"   # after comparing the fingerprint on the machine"
+		id, text, fix = check.HostKeyUnknown, "has an unknown host key", r.Fix+"   # after comparing the fingerprint on the machine"
 	case ReasonKeyChanged:
-		id, text = "host-key-changed", "has a changed host key"
+		id, text = check.HostKeyChanged, "has a changed host key"
 		fix = "find out which machine answers at that address"
 		if r.Fix != "" {
 			fix = r.Fix + "   # only if the machine was reinstalled; otherwise this may be a man-in-the-middle attack"
 		}
 	case ReasonLogin:
-		id, text, fix = "host-login", "refuses the SSH login", "ssh-copy-id "+sshTarget(h)
+		id, text, fix = check.HostLogin, "refuses the SSH login", "ssh-copy-id "+sshTarget(h)
 		switch key := host.Quote(h.SSH.Key); {
 		case h.SSH.Key == "": // the inventory names no key, so the fix above applies
 		case strings.Contains(r.Error, "bad permissions"):
@@ -135,7 +136,7 @@ func (ck *checker) addUnreachableHost(h *inventory.Host, r *HostReport) {
 		}
 		fix += "   # or name another key as ssh.key in the inventory"
 	case ReasonSudo:
-		id, text = "host-sudo", "does not let the SSH user become root"
+		id, text = check.HostSudo, "does not let the SSH user become root"
 		user, rule := h.SSH.User, "%s ALL=(ALL) NOPASSWD: ALL"
 		if m := sudoUser.FindStringSubmatch(r.Error); m != nil { // ssh_config may have chosen the user
 			user = m[1]
@@ -148,7 +149,7 @@ func (ck *checker) addUnreachableHost(h *inventory.Host, r *HostReport) {
 			fix += "   # or run kubeinit in a terminal, where it prompts for the password"
 		}
 	case ReasonStalled:
-		id, text = "host-stalled", "is not usable over SSH"
+		id, text = check.HostStalled, "is not usable over SSH"
 		fix = fmt.Sprintf("ping -M do -s 1372 %s   # reduce the size until it passes; "+
 			"then let ICMP \"fragmentation needed\" pass on the routers between, or lower the MTU of %s",
 			sshAddress(h), h.Name)

@@ -16,6 +16,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/check"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight/preflighttest"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight/probe"
@@ -104,7 +105,8 @@ func TestUnusableHostsHaveCauseAndFix(t *testing.T) {
 			}
 		}
 		got := Findings(r, inv)
-		if len(got) != 1 || got[0].ID != tt.id || !strings.Contains(got[0].Text, tt.text) || !strings.Contains(got[0].Fix, tt.fix) || strings.Contains(got[0].Text, "node01: node01") {
+		if len(got) != 1 || got[0].ID.String() != tt.id || !strings.Contains(got[0].Text, tt.text) || !strings.Contains(got[0].Fix, tt.fix) ||
+			strings.Contains(got[0].Text, "node01: node01") {
 			t.Errorf("%v: %s", tt.err, mustJSON(t, got))
 		}
 	}
@@ -128,14 +130,14 @@ func TestSiteOfWhichNothingAnswersIsOneFinding(t *testing.T) {
 		x.facts(g).Mesh.Peers[1].State = "unreachable"
 	}
 	got := Findings(x.r, inv)
-	if len(got) != 1 || got[0].ID != "site-unreachable" || !cmp.Equal(got[0].Hosts, []string{"gw30", "node03", "node04"}) ||
+	if len(got) != 1 || got[0].ID != check.SiteUnreachable || !cmp.Equal(got[0].Hosts, []string{"gw30", "node03", "node04"}) ||
 		!strings.Contains(got[0].Text, "in the mesh it is unreachable from gw10 and gw20: no answer in 10s") || !strings.Contains(got[0].Fix, "on gw10: meshd ping gw30") {
 		t.Errorf("a lost site: %s", mustJSON(t, got))
 	}
 
 	x = &scenario{inv, cleanReport(inv)} // one host of it answers
 	x.lose("node03", "node04")
-	if got := Findings(x.r, inv); len(got) != 2 || got[0].ID != "host-unreachable" || got[1].ID != "host-unreachable" {
+	if got := Findings(x.r, inv); len(got) != 2 || got[0].ID != check.HostUnreachable || got[1].ID != check.HostUnreachable {
 		t.Errorf("two lost hosts: %s", mustJSON(t, got))
 	}
 
@@ -143,7 +145,7 @@ func TestSiteOfWhichNothingAnswersIsOneFinding(t *testing.T) {
 	for i := range inv.Hosts {
 		x.lose(inv.Hosts[i].Name)
 	}
-	if got := Findings(x.r, inv); len(got) != len(inv.Hosts) || got[0].ID != "host-unreachable" {
+	if got := Findings(x.r, inv); len(got) != len(inv.Hosts) || got[0].ID != check.HostUnreachable {
 		t.Errorf("all hosts lost: %s", mustJSON(t, got))
 	}
 }
@@ -187,8 +189,8 @@ func TestInventoryFindingsHaveCauseAndFix(t *testing.T) {
 		{File: "c.yaml", Line: 3, Field: "hosts[1].nodeIP", Problem: "is\nnothing", Want: "an address"}, {File: "c.yaml", Problem: "is empty"},
 	})
 	want := []Finding{
-		{ID: "inventory", Severity: SeverityError, Text: "c.yaml:3: hosts[1].nodeIP: isnothing", Fix: "in line 3 of c.yaml: an address"},
-		{ID: "inventory", Severity: SeverityError, Text: "c.yaml: is empty", Fix: "correct c.yaml"},
+		{ID: check.Inventory, Severity: SeverityError, Text: "c.yaml:3: hosts[1].nodeIP: isnothing", Fix: "in line 3 of c.yaml: an address"},
+		{ID: check.Inventory, Severity: SeverityError, Text: "c.yaml: is empty", Fix: "correct c.yaml"},
 	}
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Error(diff)

@@ -10,15 +10,16 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/text/textfmt"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/config/podnet"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/check"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight/facts"
 )
 
 // Finding is a problem that prevents the cluster from working, or may do so.
 type Finding struct {
-	// ID names the kind; it is stable.
-	ID       string   `json:"id"`
-	Severity Severity `json:"severity"`
+	// ID is the check that has found the problem.
+	ID       check.Check `json:"id"`
+	Severity Severity    `json:"severity"`
 	// Hosts are the hosts that the finding concerns, in the order of the inventory. Hosts is empty for a finding about the
 	// inventory itself.
 	Hosts []string `json:"hosts,omitempty"`
@@ -76,7 +77,7 @@ func Findings(r *Report, inv *inventory.Inventory) []Finding {
 		f.Text, f.Fix = plain(f.Text), plain(f.Fix)
 	}
 	slices.SortStableFunc(ck.findings, func(a, b Finding) int {
-		return cmp.Or(a.Severity.rank()-b.Severity.rank(), strings.Compare(a.ID, b.ID))
+		return cmp.Or(a.Severity.rank()-b.Severity.rank(), strings.Compare(a.ID.String(), b.ID.String()))
 	})
 	return ck.findings
 }
@@ -141,14 +142,14 @@ func (ck *checker) noteClusters(h *inventory.Host, f *facts.Facts) {
 }
 
 // add adds a finding about some hosts. It sorts hosts in place.
-func (ck *checker) add(id string, s Severity, hosts []string, text, fix string) {
+func (ck *checker) add(id check.Check, s Severity, hosts []string, text, fix string) {
 	slices.SortFunc(hosts, func(a, b string) int { return ck.order[a] - ck.order[b] })
 	ck.findings = append(ck.findings, Finding{ID: id, Severity: s, Hosts: slices.Compact(hosts), Text: text, Fix: fix})
 }
 
 // findingKey is a finding without the name of its host. Hosts whose findings have the same key share one finding.
 type findingKey struct {
-	id       string
+	id       check.Check
 	severity Severity
 	text     string
 	fix      string
@@ -176,7 +177,8 @@ func InventoryFindings(found inventory.Faults) []Finding {
 	for i, f := range found {
 		want := f.Want
 		f.Want = "" // the expected value belongs in the fix, and not in the text of f.Error
-		findings[i] = Finding{ID: "inventory", Severity: SeverityError, Text: plain(f.Error()), Fix: plain(fmt.Sprintf("in line %d of %s: %s", f.Line, f.File, want))}
+		findings[i] = Finding{ID: check.Inventory, Severity: SeverityError, Text: plain(f.Error()),
+			Fix: plain(fmt.Sprintf("in line %d of %s: %s", f.Line, f.File, want))}
 		if want == "" || f.Line == 0 {
 			findings[i].Fix = plain(strings.TrimSuffix(fmt.Sprintf("correct %s: %s", f.File, want), ": "))
 		}
@@ -187,7 +189,7 @@ func InventoryFindings(found inventory.Faults) []Finding {
 // checkInventory runs the checks that need no measurement.
 func (ck *checker) checkInventory() {
 	if sites := ck.controlPlaneSites(); len(sites) == 2 {
-		ck.add(TwoSites, SeverityError, nil,
+		ck.add(check.QuorumTwoSites, SeverityError, nil,
 			fmt.Sprintf("the control planes are in two sites, %s and %s: etcd loses quorum when the site with more members is lost", sites[0], sites[1]),
 			"in the inventory, give the role control-plane to a host in a third site, or only to hosts of one site")
 	}

@@ -411,7 +411,7 @@ func TestFindings(t *testing.T) {
 				t.Fatalf("%d findings, want 1: %s", len(got), mustJSON(t, got))
 			}
 			f := got[0]
-			if f.ID != tt.id || f.Severity != tt.severity || !strings.Contains(f.Text, tt.text) || !strings.Contains(f.Fix, tt.fix) {
+			if f.ID.String() != tt.id || f.Severity != tt.severity || !strings.Contains(f.Text, tt.text) || !strings.Contains(f.Fix, tt.fix) {
 				t.Errorf("got %s\nwant %s %s with %q and fix %q", mustJSON(t, f), tt.id, tt.severity, tt.text, tt.fix)
 			}
 			if tt.hosts != "" && strings.Join(f.Hosts, ",") != tt.hosts {
@@ -480,7 +480,7 @@ func TestFindingsComeWorstFirstAndAlwaysTheSame(t *testing.T) {
 	first := Findings(x.r, inv)
 	var ids []string
 	for _, f := range first {
-		ids = append(ids, f.ID)
+		ids = append(ids, f.ID.String())
 	}
 	if want := []string{"path-missing", "swap-on", "firewall-active", "time-sync-missing"}; !slices.Equal(ids, want) {
 		t.Errorf("got %v, want %v", ids, want)
@@ -527,7 +527,7 @@ func FuzzParseFacts(f *testing.F) {
 		}
 		r.Hosts[len(r.Hosts)-1].Facts = gathered
 		for _, fault := range Findings(r, inv) {
-			if fault.ID == "" || fault.Text == "" || fault.Fix == "" || strings.ContainsAny(fault.Text+fault.Fix, "\x1b\n") {
+			if fault.ID.String() == "" || fault.Text == "" || fault.Fix == "" || strings.ContainsAny(fault.Text+fault.Fix, "\x1b\n") {
 				t.Errorf("%+v", fault)
 			}
 		}

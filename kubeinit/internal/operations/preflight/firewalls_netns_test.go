@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/check"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight/firewall"
 )
 
@@ -73,7 +74,8 @@ func (h firewalledHost) startFirewalld() {
 func (h firewalledHost) findings() []Finding {
 	_, findings := h.l.check()
 	return slices.DeleteFunc(findings, func(f Finding) bool {
-		return !strings.HasPrefix(f.ID, "firewall-") && !strings.HasPrefix(f.ID, "port-") && f.ID != "probe-filtered" && f.ID != "path-missing"
+		return !strings.HasPrefix(f.ID.String(), "firewall-") && !strings.HasPrefix(f.ID.String(), "port-") && f.ID != check.ProbeFiltered &&
+			f.ID != check.PathMissing
 	})
 }
 
@@ -116,7 +118,8 @@ func TestPrintedFixesOpenRealFirewalls(t *testing.T) {
 			h := newFirewalledHost(t)
 			startFirewall(h, name)
 			found := h.findings()
-			if !slices.ContainsFunc(found, func(f Finding) bool { return f.ID == "firewall-forward-drop" }) || len(found) < 5 || h.forwards() != 0 {
+			if !slices.ContainsFunc(found, func(f Finding) bool { return f.ID == check.FirewallForwardDrop }) || len(found) < 5 ||
+				h.forwards() != 0 {
 				t.Fatalf("the firewall should block four ports and forwarding: %s", mustJSON(t, found))
 			}
 			// Which probes are blocked depends on who sends first, so a second round may be needed.

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/check"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 )
 
@@ -44,7 +45,7 @@ func TestPortOfMeshdIsTriedBeforeAnyHostJoins(t *testing.T) {
 			t.Fatal("nothing was tried")
 		}
 		for _, f := range Findings(&r, l.inv) {
-			if f.ID == "mesh-port-closed" {
+			if f.ID == check.MeshPortClosed {
 				found = append(found, f.Text)
 			}
 		}

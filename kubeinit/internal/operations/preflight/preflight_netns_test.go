@@ -21,6 +21,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testsupport/exectest"
 	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/check"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight/facts"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight/firewall"
@@ -212,7 +213,7 @@ func (l *lab) check() (Report, []Finding) {
 		}
 	}
 	findings := slices.DeleteFunc(Findings(&r, l.inv), func(f Finding) bool {
-		return f.ID == "fsync-slow" || f.ID == "etcd-rtt-high" && !testwait.Timing()
+		return f.ID == check.FsyncSlow || f.ID == check.EtcdRTTHigh && !testwait.Timing()
 	})
 	return r, findings
 }
@@ -222,7 +223,7 @@ func (l *lab) want(findings []Finding, want ...string) {
 	l.t.Helper()
 	var got []string
 	for _, f := range findings {
-		got = append(got, f.ID+": "+strings.Join(f.Hosts, " "))
+		got = append(got, f.ID.String()+": "+strings.Join(f.Hosts, " "))
 		l.t.Logf("%s: %s; fix: %s", f.Severity, f.Text, f.Fix)
 	}
 	if !slices.Equal(got, want) {
@@ -303,7 +304,8 @@ func TestMeasuresWhatLinksDo(t *testing.T) {
 			t.Errorf("w2 to %s: %d of %d late, back %d of %d", other, p.Reordered, p.Received, back.Reordered, back.Received)
 		}
 	}
-	l.want(slices.DeleteFunc(findings, func(f Finding) bool { return f.ID == "etcd-rtt-high" }), "loss-one-way: m3", "mtu-one-way: w1", "reordering: w2")
+	l.want(slices.DeleteFunc(findings, func(f Finding) bool { return f.ID == check.EtcdRTTHigh }), "loss-one-way: m3", "mtu-one-way: w1",
+		"reordering: w2")
 }
 
 // The router misses two answers of m3, and so has no hardware address for it until the third second.
@@ -438,9 +440,10 @@ func TestServiceThatStopsIsNoFirewall(t *testing.T) {
 		}
 	}
 	_, findings := l.check()
-	l.want(slices.DeleteFunc(slices.Clone(findings), func(f Finding) bool { return f.ID == "port-in-use" || f.ID == "pair-unmeasured" }), "port-refused: m3")
+	l.want(slices.DeleteFunc(slices.Clone(findings), func(f Finding) bool { return f.ID == check.PortInUse || f.ID == check.PairUnmeasured }),
+		"port-refused: m3")
 	if !slices.ContainsFunc(findings, func(f Finding) bool {
-		return f.ID == "pair-unmeasured" && strings.Contains(f.Text, "m2: the service on TCP port 2380")
+		return f.ID == check.PairUnmeasured && strings.Contains(f.Text, "m2: the service on TCP port 2380")
 	}) {
 		t.Errorf("no finding says that the port was not checked: %s", mustJSON(t, findings))
 	}
@@ -454,7 +457,7 @@ func TestFirewallRulesAreEnough(t *testing.T) {
 		l.run(h.Name, "nft", "add table inet filter; add chain inet filter input { type filter hook input priority filter; policy drop; }")
 	}
 	_, findings := l.check()
-	if len(findings) != 1 || findings[0].ID != "path-missing" || !strings.Contains(findings[0].Text, "between all hosts") {
+	if len(findings) != 1 || findings[0].ID != check.PathMissing || !strings.Contains(findings[0].Text, "between all hosts") {
 		t.Errorf("closed hosts: %s", mustJSON(t, findings))
 	}
 	text, err := firewall.Render(l.inv, firewall.NFT)
@@ -519,7 +522,7 @@ func TestTwoMachinesWithOneAddress(t *testing.T) {
 	l.run("m3", "ip", "address", "add", "10.1.0.12/32", "dev", "eth0")
 	r := mustRunAll(t, l.inv, l.hosts, l.o)
 	findings := Findings(&r, l.inv)
-	at := slices.IndexFunc(findings, func(f Finding) bool { return f.ID == "address-duplicate" })
+	at := slices.IndexFunc(findings, func(f Finding) bool { return f.ID == check.AddressDuplicate })
 	if at < 0 || !slices.Equal(findings[at].Hosts, []string{"m2"}) {
 		t.Errorf("findings %s", mustJSON(t, findings))
 	}
@@ -555,7 +558,7 @@ func TestFactsOfARealHost(t *testing.T) {
 	var ids []string
 	for _, fault := range Findings(&r, l.inv) {
 		if slices.Equal(fault.Hosts, []string{"m1"}) {
-			ids = append(ids, fault.ID)
+			ids = append(ids, fault.ID.String())
 		}
 	}
 	for _, want := range []string{"port-in-use", "route-default-missing", "range-overlap", "firewall-forward-drop"} {

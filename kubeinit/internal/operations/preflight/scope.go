@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/check"
 )
 
 // scope is a set of directions that a finding can name in a few words, such as "from site a to all other sites".
@@ -206,7 +208,7 @@ func soleHost(label map[string]string, site, host string) []string {
 func (ck *checker) siteOf(host string) string { return ck.reports[host].Site }
 
 // addNetwork adds a finding for each scope. text may contain one %s for the phrase of the scope.
-func (ck *checker) addNetwork(id string, severity Severity, scopes []scope, directed bool, text string, fix func(*scope) string) {
+func (ck *checker) addNetwork(id check.Check, severity Severity, scopes []scope, directed bool, text string, fix func(*scope) string) {
 	for _, s := range scopes {
 		f := Finding{ID: id, Severity: severity, Pairs: s.directions, Text: fmt.Sprintf(text, s.phrase(directed)), Fix: fix(&s)}
 		slices.SortFunc(f.Pairs, func(a, b Direction) int {

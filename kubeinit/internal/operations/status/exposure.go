@@ -7,6 +7,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/text/textfmt"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/config/podnet"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/check"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 )
 
@@ -58,5 +59,5 @@ func (k *checker) checkExposure(outputs map[string]string) {
 		}
 	}
 	text := "these ports answer outside the mesh, unless a firewall of yours closes them: " + strings.Join(parts, "; ")
-	k.add("port-exposed", severity, strings.Join(slices.Compact(hosts), " "), text, fix)
+	k.add(check.PortExposed, severity, strings.Join(slices.Compact(hosts), " "), text, fix)
 }

@@ -17,6 +17,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/mesh"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/check"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/steps"
@@ -33,7 +34,7 @@ const (
 	quotaNotice = 80
 )
 
-// checker turns the state of a cluster into findings. Catalogue explains the ID of each finding.
+// checker turns the state of a cluster into findings.
 type checker struct {
 	Config
 	api   *kube.Client
@@ -48,7 +49,7 @@ type checker struct {
 func findings(ctx context.Context, c Config, api *kube.Client, s *Cluster) []preflight.Finding {
 	k := &checker{Config: c, api: api, state: s, findings: []preflight.Finding{}}
 	if moved, ok := errors.AsType[*cli.Error](kube.CheckAddresses(ctx, c.Inventory, c.Hosts, c.File)); ok {
-		k.add("address-changed", fault, "", moved.Error(), moved.Hint)
+		k.add(check.AddressChanged, fault, "", moved.Error(), moved.Hint)
 	}
 	k.checkHosts(ctx)
 	k.checkPreflight(ctx)
@@ -60,11 +61,11 @@ func findings(ctx context.Context, c Config, api *kube.Client, s *Cluster) []pre
 	// kubeinit cannot log in to the OpenVPN router of a site, so the operator must route the pods there by hand.
 	for _, m := range s.Manual {
 		if len(m.Missing) > 0 {
-			k.add("pods-by-hand", fault, "", m.Finding(), "type the manual steps that kubeinit status prints")
+			k.add(check.PodsByHand, fault, "", m.Finding(), "type the manual steps that kubeinit status prints")
 		}
 	}
 	if s.Problem != "" {
-		k.add("api-down", fault, "", s.Problem, "fix the other findings first; without a cluster: "+k.kubeinit("apply")+
+		k.add(check.APIDown, fault, "", s.Problem, "fix the other findings first; without a cluster: "+k.kubeinit("apply")+
 			"; after a loss of etcd's quorum: kubeinit backup, then restore --dead")
 		return k.findings
 	}
@@ -75,7 +76,7 @@ func findings(ctx context.Context, c Config, api *kube.Client, s *Cluster) []pre
 }
 
 // add records a finding. hosts has the names of the affected hosts, separated by spaces, and may be empty.
-func (k *checker) add(id string, severity preflight.Severity, hosts, text, fix string) {
+func (k *checker) add(id check.Check, severity preflight.Severity, hosts, text, fix string) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.findings = append(k.findings, preflight.Finding{ID: id, Severity: severity, Hosts: strings.Fields(hosts), Text: text, Fix: fix})
@@ -108,7 +109,8 @@ func (k *checker) checkMesh(ctx context.Context) {
 func (k *checker) unlistedMembers(ctx context.Context) (problems []mesh.Problem) {
 	unlisted, err := mesh.FindUnlisted(ctx, k.Inventory, k.Hosts, k.Decisions)
 	if err != nil {
-		return []mesh.Problem{{ID: "not-checked", Text: fmt.Sprintf("the members of the mesh are unknown: %v", err), Fix: k.kubeinit("status")}}
+		return []mesh.Problem{{ID: check.NotChecked, Text: fmt.Sprintf("the members of the mesh are unknown: %v", err),
+			Fix: k.kubeinit("status")}}
 	}
 	for _, u := range unlisted {
 		if !slices.ContainsFunc(k.state.Nodes, func(n Node) bool { return n.Name == u.Name }) {
@@ -122,14 +124,15 @@ func (k *checker) unlistedMembers(ctx context.Context) (problems []mesh.Problem)
 func (k *checker) checkCertificates(n Node) {
 	if n.expiriesErr != nil {
 		if errors.Is(n.expiriesErr, certs.ErrDamaged) {
-			k.add("certificate-damaged", fault, n.Name, n.expiriesErr.Error(),
+			k.add(check.CertificateDamaged, fault, n.Name, n.expiriesErr.Error(),
 				"restore the file; or, unless this is the only control plane: "+k.kubeinit("reset")+" "+n.Name+", then apply")
 		} else {
-			k.add("not-checked", warning, n.Name, fmt.Sprintf("the expiry of the certificates is unknown: %v", n.expiriesErr), k.kubeinit("status"))
+			k.add(check.NotChecked, warning, n.Name, fmt.Sprintf("the expiry of the certificates is unknown: %v", n.expiriesErr),
+				k.kubeinit("status"))
 		}
 	}
 	if n.expiries.Interrupted {
-		k.add("certificate-expires", warning, n.Name, n.Name+": a renewal of certificates is unfinished", k.kubeinit("apply"))
+		k.add(check.CertificateExpires, warning, n.Name, n.Name+": a renewal of certificates is unfinished", k.kubeinit("apply"))
 	}
 	for _, kind := range []certs.Kind{certs.CA, certs.ControlPlane, certs.KubeletClient, certs.KubeletServing} {
 		if !n.expiries.EndsWithin(kind, expiryNotice) {
@@ -142,7 +145,7 @@ func (k *checker) checkCertificates(n Node) {
 		case certs.KubeletServing: // The kubelet may be configured to use another file.
 			severity = warning
 		}
-		k.add("certificate-expires", severity, n.Name, fmt.Sprintf("%s: the %s certificate %s", n.Name, kind, n.expiries.First[kind]), fix)
+		k.add(check.CertificateExpires, severity, n.Name, fmt.Sprintf("%s: the %s certificate %s", n.Name, kind, n.expiries.First[kind]), fix)
 	}
 }
 
@@ -153,31 +156,35 @@ func (k *checker) checkNode(n Node) {
 	case n.Lent: // The owner of a lent node may switch it off at any time.
 		return
 	case !n.Listed:
-		k.add("node-unlisted", fault, n.Name, fmt.Sprintf("node %s is not in the inventory", n.Name), "add it to "+k.File+"; to remove it then: "+k.kubeinit("reset")+" "+n.Name)
+		k.add(check.NodeUnlisted, fault, n.Name, fmt.Sprintf("node %s is not in the inventory", n.Name),
+			"add it to "+k.File+"; to remove it then: "+k.kubeinit("reset")+" "+n.Name)
 	case k.state.Problem == "" && !n.Joined: // Joined is known only if the API has answered.
-		k.add("node-missing", fault, n.Name, n.Name+" is not a node", k.kubeinit("apply"))
+		k.add(check.NodeMissing, fault, n.Name, n.Name+" is not a node", k.kubeinit("apply"))
 	case n.Joined && !n.Ready && k.Hosts[n.Name] == nil:
-		k.add("node-not-ready", fault, n.Name, fmt.Sprintf("node %s is not ready, and unreachable over SSH", n.Name), k.kubeinit("check"))
+		k.add(check.NodeNotReady, fault, n.Name, fmt.Sprintf("node %s is not ready, and unreachable over SSH", n.Name), k.kubeinit("check"))
 		return
 	case n.Joined && !n.Ready && n.noKubeconfig:
-		k.add("node-not-ready", fault, n.Name, fmt.Sprintf("node %s is not ready, and its host has no kubelet.conf, as after a reinstallation", n.Name), k.kubeinit("apply"))
+		k.add(check.NodeNotReady, fault, n.Name,
+			fmt.Sprintf("node %s is not ready, and its host has no kubelet.conf, as after a reinstallation", n.Name), k.kubeinit("apply"))
 		return
 	case n.Joined && !n.Ready:
-		k.add("node-not-ready", fault, n.Name, fmt.Sprintf("node %s is not ready", n.Name),
+		k.add(check.NodeNotReady, fault, n.Name, fmt.Sprintf("node %s is not ready", n.Name),
 			"on "+n.Name+": systemctl restart containerd kubelet"+shellComment+"if that fails: journalctl -u kubelet -n 20")
 	}
 	if n.EndpointError != "" && n.Joined {
-		k.add("api-unreachable", fault, n.Name, fmt.Sprintf("the API does not answer on %s: %.300s", n.Name, n.EndpointError), k.kubeinit("check"))
+		k.add(check.APIUnreachable, fault, n.Name, fmt.Sprintf("the API does not answer on %s: %.300s", n.Name, n.EndpointError),
+			k.kubeinit("check"))
 	}
 	for _, p := range n.pressures {
-		k.add("node-pressure", fault, n.Name, fmt.Sprintf("node %s has the condition %s, and evicts pods", n.Name, p), "free that resource on "+n.Name+": kubectl describe node "+n.Name)
+		k.add(check.NodePressure, fault, n.Name, fmt.Sprintf("node %s has the condition %s, and evicts pods", n.Name, p),
+			"free that resource on "+n.Name+": kubectl describe node "+n.Name)
 	}
 	if n.etcdDown && k.state.Problem != "" { // While the API answers, checkEtcd reports the member.
-		k.add("etcd-member", fault, n.Name, "etcd does not run on "+n.Name+", so its API server cannot start",
+		k.add(check.EtcdMember, fault, n.Name, "etcd does not run on "+n.Name+", so its API server cannot start",
 			k.repairPod(n.Name, "etcd")+"; if that log shows a damaged database: "+k.kubeinit("restore")+" --from BACKUP, with --no-backup if no database can be saved")
 	}
 	for _, name := range n.down {
-		k.add("component-down", fault, n.Name, fmt.Sprintf("%s on %s is not healthy", name, n.Name), k.repairPod(n.Name, name))
+		k.add(check.ComponentDown, fault, n.Name, fmt.Sprintf("%s on %s is not healthy", name, n.Name), k.repairPod(n.Name, name))
 	}
 }
 
@@ -194,12 +201,14 @@ func (k *checker) checkEtcd() {
 		alarms = append(alarms, m.Alarms...)
 		switch {
 		case m.Name == "" || m.Learner:
-			k.add("etcd-member", fault, m.Name, fmt.Sprintf("the etcd member %s has not finished joining", strings.TrimSpace(m.Name+" "+m.ID)), k.kubeinit("apply"))
+			k.add(check.EtcdMember, fault, m.Name, fmt.Sprintf("the etcd member %s has not finished joining", strings.TrimSpace(m.Name+" "+m.ID)),
+				k.kubeinit("apply"))
 		case !m.Answers:
-			k.add("etcd-member", fault, m.Name, fmt.Sprintf("the etcd member %s does not answer", m.Name),
+			k.add(check.EtcdMember, fault, m.Name, fmt.Sprintf("the etcd member %s does not answer", m.Name),
 				k.repairPod(m.Name, "etcd")+"; if the host is lost: "+k.kubeinit("reset")+" --dead "+m.Name)
 		case m.Size > m.Quota/100*quotaNotice:
-			k.add("etcd-size", warning, m.Name, fmt.Sprintf("the etcd database of %s has %d bytes, of which %d are in use, and a quota of %d", m.Name, m.Size, m.InUse, m.Quota),
+			k.add(check.EtcdSize, warning, m.Name,
+				fmt.Sprintf("the etcd database of %s has %d bytes, of which %d are in use, and a quota of %d", m.Name, m.Size, m.InUse, m.Quota),
 				k.kubeinit("etcd defrag")+shellComment+"if most of the database is in use, raise etcd.quota in the inventory")
 		}
 	}
@@ -214,13 +223,14 @@ func (k *checker) checkEtcd() {
 			id, _ := strconv.ParseUint(m.ID, 16, 64) // A malformed ID only leaves the number in the text.
 			alarm = strings.Replace(alarm, fmt.Sprint("memberID:", id, " "), m.Name+" has ", 1)
 		}
-		k.add("etcd-alarm", fault, "", "etcd refuses writes: "+strings.Join(strings.Fields(alarm), " "), fix)
+		k.add(check.EtcdAlarm, fault, "", "etcd refuses writes: "+strings.Join(strings.Fields(alarm), " "), fix)
 	}
 	for _, h := range k.Inventory.With(inventory.ControlPlane) {
 		joined := slices.ContainsFunc(k.state.Nodes, func(n Node) bool { return n.Name == h.Name && n.Joined })
 		isMember := slices.ContainsFunc(k.state.Members, func(m etcd.Member) bool { return m.Name == h.Name })
 		if joined && !isMember {
-			k.add("etcd-member", fault, h.Name, "the control plane "+h.Name+" is not an etcd member", k.kubeinit("reset")+" "+h.Name+" && "+k.kubeinit("apply"))
+			k.add(check.EtcdMember, fault, h.Name, "the control plane "+h.Name+" is not an etcd member",
+				k.kubeinit("reset")+" "+h.Name+" && "+k.kubeinit("apply"))
 		}
 	}
 }
@@ -231,9 +241,10 @@ func (k *checker) checkEtcd() {
 func (k *checker) checkAddons(ctx context.Context) {
 	for _, name := range []string{"kube-proxy", steps.PolicyEngine} {
 		if r, err := k.api.Rollout(ctx, name); err != nil {
-			k.add("not-checked", warning, "", fmt.Sprintf("the state of %s is unknown: %v", name, err), k.kubeinit("status"))
+			k.add(check.NotChecked, warning, "", fmt.Sprintf("the state of %s is unknown: %v", name, err), k.kubeinit("status"))
 		} else if r.Starting > 0 {
-			k.add("addon-down", fault, "", fmt.Sprintf("%s is unavailable on %d nodes that are up", name, r.Starting), "kubectl -n kube-system describe daemonset "+name)
+			k.add(check.AddonDown, fault, "", fmt.Sprintf("%s is unavailable on %d nodes that are up", name, r.Starting),
+				"kubectl -n kube-system describe daemonset "+name)
 		}
 	}
 	c := k.Inventory.Cluster
@@ -243,12 +254,14 @@ func (k *checker) checkAddons(ctx context.Context) {
 	policies, err := kube.List[struct{ Metadata kubeobj.Metadata }](ctx, k.api, "networkpolicies", "--all-namespaces")
 	switch {
 	case c.NetworkPolicy:
-		k.add("policy-unenforced", fault, "", "the inventory has networkPolicy: true, but "+steps.PolicyEngine+" is not installed", k.kubeinit("apply"))
+		k.add(check.PolicyUnenforced, fault, "", "the inventory has networkPolicy: true, but "+steps.PolicyEngine+" is not installed",
+			k.kubeinit("apply"))
 	case err != nil:
-		k.add("not-checked", warning, "", fmt.Sprintf("the NetworkPolicies are unknown: %v", err), k.kubeinit("status"))
+		k.add(check.NotChecked, warning, "", fmt.Sprintf("the NetworkPolicies are unknown: %v", err), k.kubeinit("status"))
 	case len(policies) > 0: // This is only a warning, because the administrator may run another engine.
 		first := policies[0].Metadata
-		k.add("policy-unenforced", warning, "", fmt.Sprintf("kubeinit's pod network does not enforce the cluster's NetworkPolicies, such as %s/%s", first.Namespace, first.Name),
+		k.add(check.PolicyUnenforced, warning, "",
+			fmt.Sprintf("kubeinit's pod network does not enforce the cluster's NetworkPolicies, such as %s/%s", first.Namespace, first.Name),
 			"set networkPolicy: true in "+k.File+", then "+k.kubeinit("apply"))
 	}
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/config/podnet"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/check"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight"
 )
@@ -68,12 +69,12 @@ func (k *checker) checkHosts(ctx context.Context) {
 	for i, h := range k.Inventory.Hosts {
 		switch {
 		case errs[i] != nil:
-			k.add("not-checked", warning, h.Name, fmt.Sprintf("the services of %s are unknown: %v", h.Name, errs[i]), k.kubeinit("status"))
+			k.add(check.NotChecked, warning, h.Name, fmt.Sprintf("the services of %s are unknown: %v", h.Name, errs[i]), k.kubeinit("status"))
 		case k.Hosts[h.Name] != nil:
 			k.checkHostOutput(&h, outputs[i].Stdout)
 			answers[h.Name] = outputs[i].Stdout
 		case !h.IsNode(): // checkNode reports an unreachable node.
-			k.add("host-unreachable", fault, h.Name, h.Name+" is unreachable over SSH",
+			k.add(check.HostUnreachable, fault, h.Name, h.Name+" is unreachable over SSH",
 				"switch "+h.Name+" on, or correct its address in "+k.File)
 		}
 	}
@@ -93,14 +94,14 @@ func (k *checker) checkHostOutput(h *inventory.Host, output string) {
 		seen[line] = true
 		switch kind, what, _ := strings.Cut(strings.TrimSpace(line), " "); kind {
 		case "missing":
-			k.add("unit-down", fault, h.Name, fmt.Sprintf("%s lacks %s, which its units start", h.Name, what), k.kubeinit("apply"))
+			k.add(check.UnitDown, fault, h.Name, fmt.Sprintf("%s lacks %s, which its units start", h.Name, what), k.kubeinit("apply"))
 		case "stopped", "disabled":
-			k.add("unit-down", fault, h.Name, fmt.Sprintf("%s on %s is %s", what, h.Name, kind),
+			k.add(check.UnitDown, fault, h.Name, fmt.Sprintf("%s on %s is %s", what, h.Name, kind),
 				onHost+"systemctl enable --now "+host.Quote(what))
 		case "failed":
-			k.add("unit-down", warning, h.Name, fmt.Sprintf("the last run of %s on %s failed", what, h.Name), onHost+startUnit(what))
+			k.add(check.UnitDown, warning, h.Name, fmt.Sprintf("the last run of %s on %s failed", what, h.Name), onHost+startUnit(what))
 		case "network":
-			k.add("pod-network", fault, h.Name, fmt.Sprintf("node %s: %s", h.Name, what), k.kubeinit("apply"))
+			k.add(check.PodNetwork, fault, h.Name, fmt.Sprintf("node %s: %s", h.Name, what), k.kubeinit("apply"))
 		case "backup":
 			number, file, _ := strings.Cut(what, " ")
 			if seconds, err := strconv.Atoi(number); err == nil && schedule != nil && path.Dir(file) == schedule.Directory {
@@ -111,20 +112,29 @@ func (k *checker) checkHostOutput(h *inventory.Host, output string) {
 	switch {
 	case schedule == nil || !h.IsControlPlane(): // The host makes no scheduled backups.
 	case backupAge < 0:
-		k.add("backup-overdue", fault, h.Name, "the last backup of "+h.Name+" in "+schedule.Directory+" is missing or truncated",
+		k.add(check.BackupOverdue, fault, h.Name, "the last backup of "+h.Name+" in "+schedule.Directory+" is missing or truncated",
 			k.kubeinit("apply"))
 	case backupAge > schedule.Every+backupNotice:
-		k.add("backup-overdue", fault, h.Name, fmt.Sprintf("the last backup of %s is %.0f hours old", h.Name, backupAge.Hours()),
+		k.add(check.BackupOverdue, fault, h.Name, fmt.Sprintf("the last backup of %s is %.0f hours old", h.Name, backupAge.Hours()),
 			onHost+startUnit(backup.Unit))
 	}
 }
 
 // preflightSeverity lists the IDs of the findings of kubeinit check that also concern a running cluster, each with its
 // severity in kubeinit status. kubeinit status omits all other findings of kubeinit check.
-var preflightSeverity = map[string]preflight.Severity{
-	"address-not-announced": fault, "containerd-config": fault, "firewall-forward-drop": fault, "mesh-down": fault,
-	"mesh-no-route": fault, "module-missing": fault, "next-hop": fault, "package-missing": fault, "standby-without-vrrp": fault, "swap-at-boot": warning,
-	"swap-on": fault, preflight.TwoSites: warning,
+var preflightSeverity = map[check.Check]preflight.Severity{
+	check.AddressNotAnnounced: fault,
+	check.ContainerdConfig:    fault,
+	check.FirewallForwardDrop: fault,
+	check.MeshDown:            fault,
+	check.MeshNoRoute:         fault,
+	check.ModuleMissing:       fault,
+	check.NextHop:             fault,
+	check.PackageMissing:      fault,
+	check.StandbyWithoutVRRP:  fault,
+	check.SwapAtBoot:          warning,
+	check.SwapOn:              fault,
+	check.QuorumTwoSites:      warning,
 }
 
 // checkPreflight runs the checks of kubeinit check that send no probes. They find faults that the network tests cannot see:
@@ -133,7 +143,7 @@ var preflightSeverity = map[string]preflight.Severity{
 func (k *checker) checkPreflight(ctx context.Context) {
 	r, err := preflight.Run(ctx, k.Inventory, k.Hosts, preflight.Options{})
 	if err != nil {
-		k.add("not-checked", warning, "", fmt.Sprintf("the hosts were not inspected: %v", err), k.kubeinit("check"))
+		k.add(check.NotChecked, warning, "", fmt.Sprintf("the hosts were not inspected: %v", err), k.kubeinit("check"))
 		return
 	}
 	for _, f := range preflight.Findings(&r, k.Inventory) {
@@ -160,7 +170,7 @@ func (k *checker) checkGatewayRoutes(r *preflight.Report) {
 			h := r.Host(name)
 			runsMeshd := h != nil && h.Facts != nil && h.Facts.Mesh != nil
 			if runsMeshd && !slices.Contains(h.Facts.RouteSets, podnet.RouteSetName(k.Inventory.Cluster.Name)) {
-				k.add("pod-network", fault, name, "the gateway "+name+" has no routes to the pods of its site", k.kubeinit("apply"))
+				k.add(check.PodNetwork, fault, name, "the gateway "+name+" has no routes to the pods of its site", k.kubeinit("apply"))
 			}
 		}
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/journal"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/check"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/steps"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/verify"
@@ -40,7 +41,7 @@ func ensureProgram(ctx context.Context, h host.Host, p steps.Program) (string, e
 func (k *checker) checkNetwork(ctx context.Context) {
 	if k.Decisions == nil {
 		const text = "the pod network and DNS were not tested: no control plane has a readable " + kube.DecisionsFile
-		k.add("not-checked", warning, "", text, k.kubeinit("apply"))
+		k.add(check.NotChecked, warning, "", text, k.kubeinit("apply"))
 		return
 	}
 	programs := map[string]string{} // the path of kubeinit on each node that takes part in the tests
@@ -48,12 +49,14 @@ func (k *checker) checkNetwork(ctx context.Context) {
 		switch {
 		case !n.Ready || !n.Listed || n.EndpointError != "": // The node is left out. If that is a fault, checkNode reports it.
 		case !k.Decisions.NodeRanges[n.Name].IsValid():
-			k.add("not-checked", warning, n.Name, "the pod network and DNS were not tested on "+n.Name+", which apply has not finished", k.kubeinit("apply"))
+			k.add(check.NotChecked, warning, n.Name, "the pod network and DNS were not tested on "+n.Name+", which apply has not finished",
+				k.kubeinit("apply"))
 		default:
 			h := k.Hosts[n.Name]
 			file, err := ensureProgram(ctx, h, k.Programs[n.Name])
 			if err != nil {
-				k.add("not-checked", warning, n.Name, fmt.Sprintf("the pod network and DNS were not tested on %s: %v", n.Name, err), k.kubeinit("apply"))
+				k.add(check.NotChecked, warning, n.Name, fmt.Sprintf("the pod network and DNS were not tested on %s: %v", n.Name, err),
+					k.kubeinit("apply"))
 				continue
 			}
 			programs[n.Name] = file
@@ -68,14 +71,14 @@ func (k *checker) checkNetwork(ctx context.Context) {
 	inv.Hosts = slices.DeleteFunc(slices.Clone(inv.Hosts), func(h inventory.Host) bool { return h.IsNode() && programs[h.Name] == "" })
 	pods, services := verify.Once(ctx, verify.Config{
 		Inventory: &inv, Decisions: *k.Decisions, Hosts: k.Hosts, API: k.api, Program: func(name string) string { return programs[name] },
-		Warn: func(text string) { k.add("not-checked", warning, "", text, "none, if that was intended") },
+		Warn: func(text string) { k.add(check.NotChecked, warning, "", text, "none, if that was intended") },
 	})
-	k.addErrors("pod-network", pods)
-	k.addErrors("service", services)
+	k.addErrors(check.PodNetwork, pods)
+	k.addErrors(check.Service, services)
 }
 
 // addErrors adds a finding for err, or for each error in err if it is a result of errors.Join. It adds nothing for nil.
-func (k *checker) addErrors(id string, err error) {
+func (k *checker) addErrors(id check.Check, err error) {
 	if joined, ok := err.(interface{ Unwrap() []error }); ok {
 		for _, one := range joined.Unwrap() {
 			k.addErrors(id, one)
