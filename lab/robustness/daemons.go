@@ -62,10 +62,7 @@ func list[T any](format string, items []T) string {
 
 // lanPrefixes returns the granted part of the LAN that has the addresses.
 func lanPrefixes(s scenario.Site, addrs scenario.Addrs) []netip.Prefix {
-	switch {
-	case s.Has(scenario.PartOfLAN) && s.Has(scenario.Release3): // 0.3.0 takes the first address, so no host may have that address
-		return subnets(addrs, 25)
-	case s.Has(scenario.PartOfLAN):
+	if s.Has(scenario.PartOfLAN) {
 		return subnets(addrs, 28)
 	}
 	return subnets(addrs, 24)
@@ -127,20 +124,10 @@ func (r *run) plan() {
 	}
 }
 
-// release returns the release that a site runs.
-func release(s scenario.Site) scenario.Value {
-	for _, v := range olderReleases {
-		if s.Has(v) {
-			return v
-		}
-	}
-	return scenario.Current
-}
-
 func (r *run) addDaemon(name, siteName string, s scenario.Site, grant []netip.Prefix) *daemon {
 	d := &daemon{name: name, siteName: siteName, site: s, program: r.meshd, grant: grant, config: []string{"portMapping: off"}}
-	if program := r.releases[release(s)]; program != nil {
-		d.program = *program
+	if s.Has(scenario.Released) {
+		d.program = r.released
 	}
 	if s.Has(scenario.Strict) && s.Hardened(name) {
 		d.set("strict: true")

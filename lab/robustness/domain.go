@@ -54,10 +54,8 @@ func reverseName(addrs scenario.Addrs) string {
 }
 
 // dnsSettings returns further settings below the key dns of a site's gateways.
-func dnsSettings(s scenario.Site) (settings string) {
-	if !s.Has(scenario.Release3) {
-		settings = fmt.Sprintf(", upstream: ['%s']", upstreamServer)
-	}
+func dnsSettings(s scenario.Site) string {
+	settings := fmt.Sprintf(", upstream: ['%s']", upstreamServer)
 	if s.Domain() != "" {
 		settings += fmt.Sprintf(", server: '%s', domains: %s", siteServer, s.Domain())
 	}

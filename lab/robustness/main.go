@@ -43,8 +43,6 @@ import (
 // timedLimit stands for the manual's "within seconds".
 const timedLimit = 5 * time.Second
 
-var olderReleases = []scenario.Value{scenario.Release3, scenario.Release4, scenario.Release5, scenario.Release6}
-
 type options struct {
 	settings
 	jobs     int
@@ -60,10 +58,7 @@ func main() {
 	histories := flag.Int("histories", -1, "how many histories of uplink faults to play first; the default is one for every ten seeds")
 	verbose := flag.Bool("v", false, "print each step with its duration")
 	flag.StringVar(&o.meshd, "meshd", "bin/meshd", "the `program` under test")
-	o.releases = make(map[scenario.Value]*string)
-	for _, v := range olderReleases {
-		o.releases[v] = flag.String("meshd-"+string(v), "bin/tools/meshd-"+string(v), "the `program` of that release")
-	}
+	flag.StringVar(&o.released, "released", "bin/tools/meshd-released", "the `program` of the last release")
 	o.jobs = 2 * runtime.NumCPU()
 	if testwait.Timing() {
 		o.jobs = runtime.NumCPU()
@@ -107,7 +102,7 @@ func (o options) run(ctx context.Context, files []string, first uint64, seeds, h
 	if err == nil && len(scenarios) == 0 && histories <= 0 {
 		err = errors.New("want -seeds or -histories above zero")
 	}
-	if err = errors.Join(err, netlab.Elevate(), o.inspect(ctx, scenarios)); err != nil {
+	if err = errors.Join(err, netlab.Elevate(), o.findPrograms()); err != nil {
 		return 0, err
 	}
 	if histories > 0 {
@@ -139,29 +134,14 @@ func load(files []string, first uint64, seeds int) (scenarios []scenario.Scenari
 	return scenarios, nil
 }
 
-// inspect makes the paths of the programs that the scenarios need absolute. If meshd knows no documents, inspect
-// reduces the scenarios to the commands and rules of 0.4.0.
-func (s *settings) inspect(ctx context.Context, scenarios []scenario.Scenario) (err error) {
-	programs := []*string{&s.meshd}
-	for _, sc := range scenarios {
-		for _, site := range sc.Sites {
-			if program := s.releases[release(site)]; program != nil {
-				programs = append(programs, program)
-			}
-		}
-	}
-	for _, program := range programs {
+// findPrograms makes the paths of the programs absolute.
+func (s *settings) findPrograms() (err error) {
+	for _, program := range []*string{&s.meshd, &s.released} {
 		if *program, err = exec.LookPath(*program); err != nil {
 			return err
 		}
 		if *program, err = filepath.Abs(*program); err != nil {
 			return err
-		}
-	}
-	if exec.CommandContext(ctx, s.meshd, "apply", "--yes", "--help").Run() != nil {
-		fmt.Println("robustness: meshd has no command apply, so the scenarios use only the commands and rules of 0.4.0")
-		for i, sc := range scenarios {
-			scenarios[i] = sc.ForRelease4()
 		}
 	}
 	return nil

@@ -121,16 +121,13 @@ func (r *run) addIssuer(ctx context.Context, d *daemon) error {
 	if err != nil {
 		return err
 	}
-	if r.scenario.NoDocuments {
-		return r.setACL(ctx, r.daemon(d.site.Issuer()))
-	}
 	return r.applyDocument(ctx, r.daemon(d.site.Issuer()))
 }
 
 // checkAudit reports the members, phones and clients of a site whose admission is missing from the audit log.
 func (r *run) checkAudit(ctx context.Context, s scenario.Site) (findings []finding) {
 	for _, e := range r.scenario.Endpoints() {
-		if e.Site.N != s.N || !s.Since5() || !e.Member() && !e.Is(scenario.Phone, scenario.Client) || !r.model.Connected(e.Daemon) {
+		if e.Site.N != s.N || !e.Member() && !e.Is(scenario.Phone, scenario.Client) || !r.model.Connected(e.Daemon) {
 			continue
 		}
 		at := r.daemon(s.Issuer())

@@ -15,7 +15,7 @@ import (
 
 const documentFile = "/run/netlab/organisation.yaml"
 
-// versionComment identifies a policy, also at an older release that reports the text with its groups expanded.
+// versionComment identifies a policy in the text that a gateway reports.
 func versionComment(p model.Policy) string { return fmt.Sprintf("# version %d.", p.Version) }
 
 func aclLines(p model.Policy) []string { return append([]string{versionComment(p)}, p.Lines...) }

@@ -21,11 +21,11 @@ import (
 
 // settings are the same for all runs.
 type settings struct {
-	meshd     string                     // the program under test
-	releases  map[scenario.Value]*string // the programs of the older releases
-	limit     time.Duration              // if not 0, how long a flow may go on after the command that forbids the flow
-	patience  time.Duration              // how long an operation, and the mesh after it, may take
-	keepGoing bool                       // a finding does not end the run, unless an operation has failed
+	meshd     string        // the program under test
+	released  string        // the program of the last release
+	limit     time.Duration // if not 0, how long a flow may go on after the command that forbids the flow
+	patience  time.Duration // how long an operation, and the mesh after it, may take
+	keepGoing bool          // a finding does not end the run, unless an operation has failed
 	logf      func(format string, args ...any)
 }
 
@@ -141,7 +141,7 @@ func (r *run) startTraffic(ctx context.Context) (err error) {
 
 // step carries out an operation under traffic, and checks the state after it.
 func (r *run) step(ctx context.Context, step scenario.Step, verdicts map[model.Result]int) (findings []finding) {
-	copiesEntries := step.Site.Has(scenario.Pair) && !step.Site.Has(scenario.Release3)
+	copiesEntries := step.Site.Has(scenario.Pair)
 	first := step
 	if step.Op == scenario.ApplyAndKill { // the issuer may be killed before any gateway has the new rules
 		first = scenario.Step{Op: scenario.Restart, Site: step.Site}

@@ -115,12 +115,13 @@ func (t *traffic) expect(m *model.Model, step scenario.Step) {
 			continue
 		}
 		want := m.Verdict(p.Flow)
-		moved := want.Reason != p.want.Reason && (step.Op.SetsRules() || step.Op == scenario.Restore && p.Query != "") && m.ChangesInSteps(p.Flow)
+		// A flow to a name is two flows: the new rules may answer the query, and the old rules pass the packet.
+		moved := want.Reason != p.want.Reason && (step.Op.SetsRules() || step.Op == scenario.Restore) && p.Query != ""
 		// A rule that was set during a cut has not been seen in force. It may be a moment old, and datagrams from before it
 		// wait in the ARP queue of the uplink.
 		hidden := p.onlyCut && want.Reason != model.Cut
 		p.onlyCut = want.Reason == model.Cut && (p.onlyCut || p.forbiddenFrom == 0)
-		if want.Verdict != model.MustNot || hidden || moved || m.DependsOnGateway(p.Flow) || m.AwaitsSweep(p.Flow) {
+		if want.Verdict != model.MustNot || hidden || moved || m.DependsOnGateway(p.Flow) {
 			p.forbiddenFrom = 0
 		}
 		if !m.Encrypted(p.Flow) {

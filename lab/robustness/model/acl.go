@@ -81,7 +81,7 @@ func (d *daemon) decide(matches func(*rule) bool) *rule {
 		return nil
 	}
 	local := first(d.local)
-	if local != nil && (!local.allow || !d.policy.Document || !d.since5()) {
+	if local != nil && (!local.allow || !d.policy.Document) {
 		return local
 	}
 	return cmp.Or(first(d.policy.rules), local, first(d.strict))
@@ -96,7 +96,7 @@ func (d *daemon) allows(matches func(*rule) bool) bool {
 func (m *Model) enforcer(f scenario.Flow, s scope) *daemon {
 	sender := m.daemon(f.From)
 	switch {
-	case s == outbound && (!sender.since5() || f.From.Site.Org() == f.To.Site.Org()):
+	case s == outbound && f.From.Site.Org() == f.To.Site.Org():
 		return nil
 	case s == outbound, inSite(f) && f.From.Attached() && !f.To.Member():
 		return sender
@@ -105,15 +105,13 @@ func (m *Model) enforcer(f scenario.Flow, s scope) *daemon {
 }
 
 // packet returns a flow as the rules of a meshd see it.
-func (m *Model) packet(f scenario.Flow, s scope, at *daemon) *packet {
+func (m *Model) packet(f scenario.Flow, s scope) *packet {
 	endOf := func(e scenario.Endpoint, addr netip.Addr, overlay bool) end {
 		result := end{org: e.Site.Org(), site: e.SiteName, addrs: scenario.Addrs{addr}, internet: e.Is(scenario.Internet)}
 		if overlay {
 			result.addrs = e.Mesh
 		}
-		if at.since5() {
-			result.holder = m.daemon(e).joins
-		}
+		result.holder = m.daemon(e).joins
 		return result
 	}
 	return &packet{s, endOf(f.From, m.Source(f), f.OverlaySource()), endOf(f.To, f.To.Mesh[f.Family], f.Overlay()), f.Protocol, int(f.Port)}
@@ -125,7 +123,7 @@ func (m *Model) allows(f scenario.Flow, s scope) bool {
 	if d == nil {
 		return true
 	}
-	p := m.packet(f, s, d)
+	p := m.packet(f, s)
 	return d.allows(func(r *rule) bool { return r.matches(p) })
 }
 
@@ -139,7 +137,7 @@ func (m *Model) Source(f scenario.Flow) netip.Addr {
 	case m.usesAttachedPrefix(f.From):
 		return s.Addrs(scenario.RouterSubnet, 0)[0]
 	case m.paired(s):
-	case s.Has(scenario.Release3), s.Has(scenario.WholeLAN):
+	case s.Has(scenario.WholeLAN):
 		return s.Addrs(scenario.LANSubnet, 0)[0]
 	case m.announcesManagementSubnet(s): // the only whole subnet that the site announces
 		return s.Addrs(scenario.ManagementSubnet, 0)[0]

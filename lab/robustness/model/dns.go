@@ -11,7 +11,7 @@ import (
 func (m *Model) resolves(f scenario.Flow) Result {
 	client := m.daemon(f.From)
 	switch {
-	case f.From.Attached() && !old(f.From) && !m.allows(queryOf(f.From), inbound):
+	case f.From.Attached() && !m.allows(queryOf(f.From), inbound):
 		return Result{MustNot, "the ACL denies the DNS query of an attached peer"}
 	case f.From.Is(scenario.Leaf) && !f.To.Member() && f.To.Site.Has(scenario.Strict):
 		if f.To.Site.Has(scenario.Differing) {
@@ -53,19 +53,16 @@ func queryOf(e scenario.Endpoint) scenario.Flow {
 // member of another organisation is refused, and only if the rules allow that member nothing but ICMP. With a document,
 // only the rules for that site count.
 func (m *Model) serves(d *daemon, f scenario.Flow) Result {
-	if !d.since5() || f.From.SiteName == f.To.SiteName {
+	if f.From.SiteName == f.To.SiteName {
 		return Result{Must, answered}
 	}
-	p := m.packet(f, queries, d)
+	p := m.packet(f, queries)
 	p.from.addrs = f.From.Mesh
 	if r := d.decide(func(r *rule) bool { return r.matches(p) }); r != nil {
 		if r.allow && d.policy.Document && slices.Contains(d.local, r) { // a local rule does not exempt from a document
 			return m.serves(&daemon{Endpoint: d.Endpoint, policy: d.policy}, f)
 		}
 		return queryResult(r.allow, r.allow)
-	}
-	if !d.Site.Since5() && !d.policy.Document { // an upgraded gateway keeps the default of 0.4.0
-		return Result{Must, answered}
 	}
 	wholeSite := func(s selector) bool {
 		return s == selector{} || d.policy.Document && s.site != "" && s.names(p.to)
@@ -89,7 +86,7 @@ func (m *Model) serves(d *daemon, f scenario.Flow) Result {
 // exitResolves says whether the exit answers. It answers a member that may open some TCP or UDP connection to the internet.
 func (m *Model) exitResolves(f scenario.Flow) Result {
 	exit := m.daemon(f.To)
-	p := m.packet(f, inbound, exit)
+	p := m.packet(f, inbound)
 	possible := exit.allows(func(r *rule) bool {
 		includesInternet := slices.ContainsFunc(r.to, func(s selector) bool { return s == selector{} || s.internet })
 		if !r.allow {

@@ -65,7 +65,7 @@ func (e edgeFinder) between(f scenario.Flow, s scope) (flows []scenario.Flow) {
 	if d == nil {
 		return nil
 	}
-	p := e.packet(f, s, d)
+	p := e.packet(f, s)
 	kind := enforcement(f, d)
 	for _, r := range slices.Concat(d.local, d.policy.rules) {
 		if r.scope != s || r.source(p) < 0 && r.destination(p) < 0 {
@@ -96,8 +96,6 @@ func (e edgeFinder) between(f scenario.Flow, s scope) (flows []scenario.Flow) {
 // enforcement names the kind of filter that a flow meets at a meshd.
 func enforcement(f scenario.Flow, d *daemon) string {
 	switch {
-	case !d.since5():
-		return "older release"
 	case f.To.Is(scenario.Internet):
 		return "exit"
 	case d.Netstack():

@@ -12,7 +12,7 @@ func (d *daemon) imports(s scenario.Site, covers func(scenario.Import) bool) boo
 	lists := func(entries []scenario.Import) bool {
 		return entries == nil || slices.ContainsFunc(entries, func(i scenario.Import) bool { return covers(i) && (i.From == "" || i.From == s.Org()) })
 	}
-	return lists(d.accept) && (s.Org() == d.Site.Org() || !d.since5() || lists(d.policy.Imports))
+	return lists(d.accept) && (s.Org() == d.Site.Org() || lists(d.policy.Imports))
 }
 
 // importsRoute reports whether the meshd imports the route to an address of a site. No LAN is smaller than a /28.

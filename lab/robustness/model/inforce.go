@@ -6,9 +6,6 @@ import (
 	"github.com/planetmesh/planetmesh/lab/robustness/scenario"
 )
 
-// since6 reports whether a meshd runs 0.6.0 or a later release. Earlier releases report what they have received, and enforce it later.
-func (d *daemon) since6() bool { return d.Site.Since6() || d.upgraded }
-
 // Reporters returns the daemons whose report puts the prohibition of a flow into force, or nil if the flow may pass or no
 // daemon makes such a report.
 func (m *Model) Reporters(f scenario.Flow) []string {
@@ -37,7 +34,7 @@ func (m *Model) Reporters(f scenario.Flow) []string {
 	}
 	silent := func(name string) bool {
 		_, reports := m.Reports(name)
-		return !reports || !m.daemons[name].since6()
+		return !reports
 	}
 	if slices.ContainsFunc(names, silent) {
 		return nil
@@ -51,35 +48,6 @@ func (m *Model) RevokedEnd(f scenario.Flow) scenario.Endpoint {
 		return f.From
 	}
 	return f.To
-}
-
-// ChangesInSteps reports whether a flow may pass while the reason of its prohibition changes. An earlier release may
-// open before it closes. A flow to a name is two flows: the new rules may answer the query, and the old rules pass the packet.
-func (m *Model) ChangesInSteps(f scenario.Flow) bool {
-	earlier := func(e scenario.Endpoint) bool {
-		d := m.daemon(e)
-		return d != nil && !d.since6()
-	}
-	return f.Query != "" || f.From.InMesh() && earlier(f.From) || f.To.InMesh() && earlier(f.To)
-}
-
-// AwaitsSweep reports whether only the rules of an earlier release stop an established flow. Such a gateway marks the denied
-// conntrack entries in a sweep after each change of its rules or peers, and packets pass until that sweep has run.
-func (m *Model) AwaitsSweep(f scenario.Flow) bool {
-	if !f.Established {
-		return false
-	}
-	switch m.Verdict(f).Reason {
-	case Denied:
-		return !m.enforcer(f, inbound).since6() && !m.senderSince6Denies(f)
-	case deniedOutbound:
-		return !m.senderSince6Denies(f)
-	}
-	return false
-}
-
-func (m *Model) senderSince6Denies(f scenario.Flow) bool {
-	return !m.allows(f, outbound) && m.enforcer(f, outbound).since6()
 }
 
 // LosesMapping reports whether the last step has ended the translation of a UDP flow, whose conntrack entry ends with it.

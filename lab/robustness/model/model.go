@@ -33,8 +33,7 @@ type site struct {
 	diverted  bool // a routing rule sends the packets of the LAN to the provider
 	restored  bool // the first issuer of the site's organisation has lost the current ACL
 	backup    Policy
-	confirmed Policy          // to which a file is rolled back
-	unguarded map[string]bool // the revoked endpoints for which a gateway of an earlier release has no unreachable route
+	confirmed Policy // to which a file is rolled back
 
 	failedOver      bool // the preferred gateway may have been the standby
 	domainWithdrawn bool
@@ -46,21 +45,16 @@ type site struct {
 // daemon is the state of a meshd. A gateway is of the kind Gateway.
 type daemon struct {
 	scenario.Endpoint
-	absent   bool // it has not joined yet, or was stopped for good
-	down     bool
-	removed  bool // revoked without its site
-	issuer   bool
-	upgraded bool // it keeps the defaults of the site's release
-	joins    int  // how many machines have had its name
-	policy   Policy
-	local    []*rule
-	strict   []*rule
-	accept   []scenario.Import
+	absent  bool // it has not joined yet, or was stopped for good
+	down    bool
+	removed bool // revoked without its site
+	issuer  bool
+	joins   int // how many machines have had its name
+	policy  Policy
+	local   []*rule
+	strict  []*rule
+	accept  []scenario.Import
 }
-
-func (d *daemon) since5() bool { return d.Site.Since5() || d.upgraded }
-
-func (d *daemon) runs4() bool { return d.Site.Has(scenario.Release4) && !d.upgraded }
 
 // Model is the state of a mesh after the steps that it was given.
 type Model struct {
@@ -135,7 +129,7 @@ func (m *Model) applyToPolicy(step scenario.Step) {
 		m.CatchUp()
 		return
 	case scenario.AddIssuer:
-		p.Document = !m.scenario.NoDocuments
+		p.Document = true
 	default:
 		return
 	}
@@ -146,9 +140,6 @@ func (m *Model) applyToSite(step scenario.Step) {
 	s := m.sites[step.Site.N]
 	preferred := m.daemons[step.Site.Gateways()[0]]
 	last := m.daemons[step.Site.LastGateway()]
-	if step.Op.Is(scenario.JoinSite, scenario.JoinStandby, scenario.Replace) {
-		s.unguarded = m.unguardedAfterJoin(step.Site)
-	}
 	if step.Op.MovesTraffic() {
 		s.failedOver = true
 	}
@@ -208,25 +199,12 @@ func (m *Model) applyToSite(step scenario.Step) {
 	}
 }
 
-// unguardedAfterJoin returns the revoked endpoints for which a gateway that joins a site now gets no unreachable route.
-// Release 0.4.0 learns the addresses of no member that was revoked earlier, and 0.5.0 misses those of ephemeral members.
-func (m *Model) unguardedAfterJoin(s scenario.Site) map[string]bool {
-	unguarded := make(map[string]bool)
-	for _, e := range m.scenario.Endpoints() {
-		missed := s.Has(scenario.Release4) || s.Has(scenario.Release5) && e.Is(scenario.Ephemeral)
-		unguarded[e.Name] = missed && m.revoked(e)
-	}
-	return unguarded
-}
-
 func (m *Model) applyToDaemon(step scenario.Step, d *daemon) {
 	switch {
 	case step.Op == scenario.JoinSite:
 		d.absent = m.laterStandby(d)
 	case step.Op == scenario.SetLocalRules && d.Site.Hardened(d.Name):
 		d.setLocalRules(step.Event.Rules)
-	case step.Op == scenario.Upgrade && d.Is(scenario.Gateway):
-		d.upgraded = true
 	case step.Op.Is(scenario.ApplyFile, scenario.ApplyAndKill) && d.Is(scenario.Ephemeral):
 		d.removed = true
 	case step.Op == scenario.Accept:
@@ -308,9 +286,6 @@ func (m *Model) Health(gateway string) (plain, withPrefix Verdict) {
 	plain, withPrefix = Must, Must
 	if gateway != m.Active(d.Site) {
 		withPrefix = MustNot
-		if d.runs4() { // 0.4.0 yields without a forwarding test
-			plain = Either
-		}
 	}
 	switch {
 	case d.down, d.absent, d.removed:
@@ -346,13 +321,13 @@ func (m *Model) Evaluator(f scenario.Flow) string {
 	if f.To.Is(scenario.Ephemeral, scenario.Leaf) { // an ephemeral member has no right to this request
 		at = f.To.Site.Issuer()
 	}
-	// A member of 0.4.0 ignores the imports of a document. Its issuer follows them, and so knows no route to the source.
+	// The issuer that answers for an ephemeral member may know no route to the source.
 	if !f.OverlaySource() && !m.daemons[at].importsRoute(f.From.Site, m.Source(f)) {
 		return ""
 	}
-	// The command judges all addresses of a site's name together, and 0.3.0 allows everything inside a site.
+	// The command judges all addresses of a site's name together.
 	several := f.Overlay() && (f.From.Is(scenario.Office) || f.From.Mesh[1].IsValid() || f.To.Mesh[1].IsValid())
-	if _, connected := m.Reports(at); !connected || several || old(f.To) && inSite(f) {
+	if _, connected := m.Reports(at); !connected || several {
 		return ""
 	}
 	return at

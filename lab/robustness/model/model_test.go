@@ -27,7 +27,6 @@ func TestVerdicts(t *testing.T) {
 		{"ACL of the destination", values{scenario.OwnOrg}, ops{scenario.SetACL}, "deny from any to any", "s2-host", "s1-host", Must},
 		{"strict site", values{scenario.OwnOrg, scenario.Strict}, nil, "", "s1-host", "s2-host", MustNot},
 		{"phone at its own site", values{scenario.Phone}, ops{scenario.SetACL}, "deny from 10.2.4.7 to any", "s2-phone", "s2-host", MustNot},
-		{"phone at 0.3.0", values{scenario.Phone, scenario.Release3}, ops{scenario.SetACL}, "deny from 10.2.4.7 to any", "s2-phone", "s2-host", Either},
 		{"guest", nil, nil, "", "s2-guest", "s1-host", MustNot},
 		{"resolver under a deny rule", nil, ops{scenario.SetACL}, "deny from any to any", "s2-host", "isp", Must},
 		{"public prefix of the own organisation", values{scenario.Strict}, ops{scenario.GrantPublic}, "", "s2-host", "isp", MustNot},
@@ -108,13 +107,11 @@ func TestAddressSelectionOfRootlessMembers(t *testing.T) {
 }
 
 func TestContainerOfAPairHasTheAddressOfItsGateway(t *testing.T) {
-	for _, release := range []scenario.Value{scenario.Release3, scenario.Current} {
-		sc := scenario.Scenario{Sites: []scenario.Site{{N: 2, Values: []scenario.Value{scenario.Pair, scenario.Container, release}}}}.Valid()
-		flows := sc.Flows()
-		f := flows[slices.IndexFunc(flows, func(f scenario.Flow) bool { return f.From.Is(scenario.Container) })]
-		if got := New(sc).Source(f); got.String() != "10.2.1.65" {
-			t.Errorf("%s: the source is %v", release, got)
-		}
+	sc := scenario.Scenario{Sites: []scenario.Site{{N: 2, Values: []scenario.Value{scenario.Pair, scenario.Container}}}}.Valid()
+	flows := sc.Flows()
+	f := flows[slices.IndexFunc(flows, func(f scenario.Flow) bool { return f.From.Is(scenario.Container) })]
+	if got := New(sc).Source(f); got.String() != "10.2.1.65" {
+		t.Errorf("the source is %v", got)
 	}
 }
 

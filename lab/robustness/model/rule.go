@@ -96,7 +96,7 @@ type end struct {
 	org, site string
 	addrs     scenario.Addrs // a rule for any address of a member covers the member's overlay address
 	internet  bool
-	holder    int // 0 if the enforcing release knows no bindings
+	holder    int // which of the machines with its name it is, counted from 1
 }
 
 // packet is the first packet of a flow.
@@ -113,7 +113,7 @@ func (s selector) names(e end) bool {
 
 func (s selector) matches(e end) bool {
 	if s.prefix.IsValid() {
-		return slices.ContainsFunc(e.addrs[:], s.prefix.Contains) && (s.holder == 0 || e.holder == 0 || s.holder == e.holder)
+		return slices.ContainsFunc(e.addrs[:], s.prefix.Contains) && (s.holder == 0 || s.holder == e.holder)
 	}
 	return s.names(e) && (!s.internet || e.internet)
 }

@@ -107,7 +107,7 @@ func (m *Model) meetsPublicRange(e scenario.Endpoint) bool {
 
 // guardsPublicRange reports whether that gateway is of the hub's organisation, and so must keep the range off its uplink.
 func (m *Model) guardsPublicRange(e scenario.Endpoint) bool {
-	return m.meetsPublicRange(e) && e.Site.Has(scenario.FounderOrg) && e.Site.Since5()
+	return m.meetsPublicRange(e) && e.Site.Has(scenario.FounderOrg)
 }
 
 // DependsOnGateway reports whether the flow may have met, during the last step, a gateway with another verdict than
@@ -160,34 +160,14 @@ func (m *Model) Encrypted(f scenario.Flow) bool {
 	if f.To.Is(scenario.StaticRoute) && m.sites[f.From.Site.N].diverted { // that flow is not for the mesh
 		return false
 	}
-	if d := m.refuser(f); d != nil && (!d.Site.Since5() || f.From.Site.Org() != f.To.Site.Org() || m.revoked(f.To)) {
+	if d := m.refuser(f); d != nil && (f.From.Site.Org() != f.To.Site.Org() || m.revoked(f.To)) {
 		return false
 	}
-	if m.sites[f.From.Site.N].unguarded[f.To.Name] || m.sites[f.To.Site.N].unguarded[f.From.Name] {
-		return false
-	}
-	// 0.3.0 has no unreachable route for leaves and revoked sites, nor for the attached peers and rootless members of its own site.
-	leaks := func(at, other scenario.Endpoint) bool {
-		return old(at) && (other.Is(scenario.Leaf) || m.revoked(at) || m.revoked(other) || (other.Attached() || other.Is(scenario.Office)) && at.Site.N == other.Site.N) || old(other) && other.Attached()
-	}
-	return !leaks(f.From, f.To) && !leaks(f.To, f.From)
+	return true
 }
-
-// old reports whether the endpoint is at a site that runs 0.3.0.
-func old(e scenario.Endpoint) bool { return e.Site.Has(scenario.Release3) }
 
 // inSite reports whether both ends belong to the same site of the mesh, and the flow needs meshd.
 func inSite(f scenario.Flow) bool { return f.From.SiteName == f.To.SiteName && !f.Local() }
-
-// resetsWithdrawn reports whether a rootless member of an earlier release may have reset a connection with an attached
-// peer, whose prefix is withdrawn while its gateway restarts. A leaf drops a peer whenever a session becomes idle.
-func (m *Model) resetsWithdrawn(f scenario.Flow, r Result) bool {
-	resets := func(member, peer scenario.Endpoint) bool {
-		return member.Netstack() && !m.daemon(member).since6() && peer.Attached() && m.changesGateway(peer.Site)
-	}
-	isConnection := f.Established && f.Protocol == scenario.TCP
-	return r.Verdict == Must && isConnection && (resets(f.From, f.To) || resets(f.To, f.From))
-}
 
 // An exclusion turns the demand r into "either".
 type exclusion struct {
@@ -230,10 +210,6 @@ var exclusions = []exclusion{
 		leaves := m.failsClosed(f.From) && f.From.Site.Org() != f.To.Site.Org()
 		return (r.Reason == Allowed || r.Reason == answered) && (m.failsClosed(f.To) || asksGateway) || r.Reason == Allowed && leaves
 	}},
-	{"a restored issuer of 0.5.0 has the outbound and DNS rules of its backup until it has the current ACL", func(m *Model, f scenario.Flow, r Result) bool {
-		stale := func(e scenario.Endpoint) bool { return m.failsClosed(e) && !m.daemon(e).since6() }
-		return r.Reason == deniedOutbound && stale(f.From) || r.Reason == deniedQuery && stale(f.To)
-	}},
 	{"a revoked site may still forward between its own hosts and attached peers", func(m *Model, f scenario.Flow, r Result) bool {
 		return r.Reason == Revoked && m.revoked(f.From) && m.revoked(f.To) && f.From.Site.N == f.To.Site.N
 	}},
@@ -243,55 +219,11 @@ var exclusions = []exclusion{
 		asksGateway := f.Query != "" && f.From.Attached() && r.Verdict == Must
 		return m.sites[f.From.Site.N].withdrawn && (inSite(f) && attached && onGateway || asksGateway)
 	}},
-	{"up to 0.5.0, a withdrawn LAN may still send to the attached peers of its site", func(m *Model, f scenario.Flow, _ Result) bool {
-		return m.sites[f.From.Site.N].withdrawn && inSite(f) && (f.From.Attached() || f.To.Attached()) && !m.daemon(f.From).since6()
-	}},
-	{"up to 0.5.0, a gateway takes an open flow of its attached peer for inbound while the destination has no route", func(m *Model, f scenario.Flow, r Result) bool {
-		lostRoute := f.To.Attached() && m.changesGateway(f.To.Site)
-		return r.Verdict == Must && f.Established && f.From.Attached() && lostRoute && !m.daemon(f.From).since6()
-	}},
-	{"up to 0.5.0, a rootless member that drops any peer resets its connections to a withdrawn prefix", (*Model).resetsWithdrawn},
 	{"a leaf opens no new session while it reaches no gateway of its organisation", func(m *Model, f scenario.Flow, r Result) bool {
 		homeless := func(e scenario.Endpoint) bool {
 			s := m.sites[e.Site.N]
 			return e.Is(scenario.Leaf) && e.Site.Has(scenario.OwnOrg) && (s.cut || m.daemons[m.Active(e.Site)].down)
 		}
 		return r.Verdict == Must && !f.Established && (homeless(f.From) || homeless(f.To))
-	}},
-	{"0.4.0 may give the first IPv6 packet to a mapped LAN a wrong checksum", func(m *Model, f scenario.Flow, r Result) bool {
-		mapped := f.To.Site.Has(scenario.Mapped) && f.To.Is(scenario.Host, scenario.Gateway)
-		return mapped && m.daemon(f.To).runs4() && f.Protocol == scenario.ICMP && f.Family == 1 && r.Reason == Allowed
-	}},
-	{"0.3.0 refuses the certificates of leaves", func(_ *Model, f scenario.Flow, _ Result) bool {
-		return f.From.Is(scenario.Leaf) && old(f.To) || old(f.From) && f.To.Is(scenario.Leaf)
-	}},
-	{"0.3.0 neither filters nor always routes between a site's LAN, attached peers and rootless members", func(_ *Model, f scenario.Flow, r Result) bool {
-		// A container's connection ends with its masqueraded conntrack entry, which a restart deletes.
-		routed := !f.From.Site.Has(scenario.Pair) && !f.From.Is(scenario.Office, scenario.Container) && !f.To.Is(scenario.Office)
-		return old(f.To) && inSite(f) && !f.To.Is(scenario.Ephemeral) && (r.Reason == Denied || r.Verdict == Must && !routed)
-	}},
-	{"a restart of 0.3.0 deletes the masqueraded conntrack entries of containers", func(m *Model, f scenario.Flow, r Result) bool {
-		restarted := m.last.Site.N == f.From.Site.N && m.last.Op.Is(scenario.Restart, scenario.Restore)
-		return restarted && old(f.From) && f.From.Is(scenario.Container) && f.Established && r.Reason == Allowed
-	}},
-	{"0.3.0 lets a guest network in, and keeps a mapped site's published ports closed", func(_ *Model, f scenario.Flow, r Result) bool {
-		closed := f.To.Is(scenario.Container) && f.To.Site.Has(scenario.Mapped) && r.Reason == Allowed
-		return old(f.From) && f.From.Is(scenario.Guest) && !f.To.Is(scenario.Resolver) || old(f.To) && closed
-	}},
-	{"0.3.0 gives containers and a mapped site's phones no usable DNS answers, and applies no address rule to a member's name", func(_ *Model, f scenario.Flow, r Result) bool {
-		noAnswer := f.From.Is(scenario.Container) || f.From.Attached() && f.From.Site.Has(scenario.Mapped)
-		return f.Query != "" && old(f.From) && noAnswer && r.Verdict == Must || f.Overlay() && old(f.To)
-	}},
-	{"0.3.0 guesses the direction of an established flow from its ports", func(m *Model, f scenario.Flow, r Result) bool {
-		guessed := f.Protocol == scenario.UDP || f.LowPort || f.Port >= 32768 || f.From.Netstack()
-		hasACL := len(m.daemon(f.From).policy.rules) > 0
-		return f.Established && guessed && (old(f.To) && r.Reason == Denied || old(f.From) && r.Reason == Allowed && hasACL)
-	}},
-	{"0.3.0 applies no new ACL to the open connections from an endpoint that has a bypass route", func(_ *Model, f scenario.Flow, r Result) bool {
-		// Containers have the LAN address of their gateway, which is one of that gateway's endpoints.
-		return f.Established && old(f.To) && r.Reason == Denied && f.From.Is(scenario.Container)
-	}},
-	{"0.3.0 does not notice that a restore has rolled the ACL back", func(m *Model, f scenario.Flow, r Result) bool {
-		return old(f.To) && r.Reason == Denied && m.failsClosed(f.To)
 	}},
 }

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
-	"strings"
 )
 
 // Event happens at one site. A fault hits the site's preferred gateway, and a change of membership its last gateway.
@@ -145,22 +144,22 @@ const notIssuer = Pair + "|" + FounderOrg
 // A kind that few sites allow has a higher weight. Generate draws the kinds without a weight before all other events.
 var events = []eventKind{
 	{choice{ACLChange, 3, nil}, []Op{SetACL}},
-	{choice{LocalRules, 1, []Value{since4}}, []Op{SetLocalRules}},
-	{choice{Document, 2, []Value{since5}}, []Op{ApplyDocument}},
-	{choice{AcceptList, 4, []Value{since4}}, []Op{Accept, AcceptAll}},
+	{choice{LocalRules, 1, nil}, []Op{SetLocalRules}},
+	{choice{Document, 2, nil}, []Op{ApplyDocument}},
+	{choice{AcceptList, 4, nil}, []Op{Accept, AcceptAll}},
 	{choice{LaterGrant, 2, nil}, []Op{Grant}},
 	{choice{PublicGrant, 2, nil}, []Op{GrantPublic, ReleasePublic}},
-	{choice{WithdrawnExit, 5, []Value{since5, ViaExit}}, []Op{ReleaseExit, GrantExit}},
-	{choice{WithdrawnDomain, 3, []Value{since4, Domain + "|" + PublicDomain}}, []Op{ReleaseDomain}},
-	{choice{LaterJoin, 0, []Value{since4}}, []Op{JoinSite}},
-	{choice{LaterStandby, 15, []Value{since4, Pair, "!" + AtStandby}}, []Op{JoinStandby, Drain, Undrain}},
-	{choice{SecondIssuer, 4, []Value{since5, notIssuer}}, []Op{AddIssuer, SetACLAtSecond}},
-	{choice{Departure, 12, []Value{since5, Pair, "!" + AtStandby}}, []Op{AddIssuer, SetACLAtSecond, RemoveIssuer}},
-	{choice{Replacement, 3, []Value{since4, notIssuer}}, []Op{Retire, Replace}},
-	{choice{RemovedMember, 4, []Value{since4, Rootless + "|" + Office + "|" + Leaf + "|" + Ephemeral}}, []Op{RemoveMember}},
-	{choice{LostLaptop, 24, []Value{since5, PoolLaptop}}, []Op{SetACL, RemoveMember, JoinNextLaptop}},
-	{choice{LostPhone, 7, []Value{since5, Phone, "!" + AtStandby}}, []Op{Backup, NewPhoneKey, Restore, ConnectPhone}},
-	{choice{RevokedClient, 8, []Value{since5, Client}}, []Op{RevokeClient}},
+	{choice{WithdrawnExit, 5, []Value{ViaExit}}, []Op{ReleaseExit, GrantExit}},
+	{choice{WithdrawnDomain, 3, []Value{Domain + "|" + PublicDomain}}, []Op{ReleaseDomain}},
+	{choice{LaterJoin, 0, nil}, []Op{JoinSite}},
+	{choice{LaterStandby, 15, []Value{Pair, "!" + AtStandby}}, []Op{JoinStandby, Drain, Undrain}},
+	{choice{SecondIssuer, 4, []Value{notIssuer}}, []Op{AddIssuer, SetACLAtSecond}},
+	{choice{Departure, 12, []Value{Pair, "!" + AtStandby}}, []Op{AddIssuer, SetACLAtSecond, RemoveIssuer}},
+	{choice{Replacement, 3, []Value{notIssuer}}, []Op{Retire, Replace}},
+	{choice{RemovedMember, 4, []Value{Rootless + "|" + Office + "|" + Leaf + "|" + Ephemeral}}, []Op{RemoveMember}},
+	{choice{LostLaptop, 24, []Value{PoolLaptop}}, []Op{SetACL, RemoveMember, JoinNextLaptop}},
+	{choice{LostPhone, 7, []Value{Phone, "!" + AtStandby}}, []Op{Backup, NewPhoneKey, Restore, ConnectPhone}},
+	{choice{RevokedClient, 8, []Value{Client}}, []Op{RevokeClient}},
 	{choice{Revocation, 3, nil}, []Op{Revoke}},
 	{choice{Reload, 2, nil}, []Op{Withdraw, Announce}},
 	{choice{Restarting, 2, nil}, []Op{Restart}},
@@ -168,9 +167,9 @@ var events = []eventKind{
 	{choice{Draining, 4, []Value{Pair}}, []Op{Drain, Undrain}},
 	{choice{Restoring, 2, nil}, []Op{Backup, SetACL, Restore, SetACL}},
 	{choice{Partition, 2, nil}, []Op{Cut, SetACL, Heal}},
-	{choice{PolicyRouting, 3, []Value{since6, IsRouter}}, []Op{Divert, Undivert}},
-	{choice{Upgrading, 7, []Value{Release4 + "|" + Release5 + "|" + Release6}}, []Op{Upgrade}},
-	{choice{Files, 4, []Value{since6}}, []Op{ApplyUnconfirmed, RollBack, ApplyFile, ApplyStaleFile}},
+	{choice{PolicyRouting, 3, []Value{IsRouter}}, []Op{Divert, Undivert}},
+	{choice{Upgrading, 7, []Value{Released}}, []Op{Upgrade}},
+	{choice{Files, 4, nil}, []Op{ApplyUnconfirmed, RollBack, ApplyFile, ApplyStaleFile}},
 }
 
 // exclusive are the kinds of events that do not happen at the same site.
@@ -233,16 +232,6 @@ func (sc Scenario) allows(e Event) bool {
 	if s.N == 0 || !s.satisfies(kindOf(e.Kind).needs) {
 		return false
 	}
-	if e.Kind == Draining && s.satisfies([]Value{Release3, Phone + "|" + Router}) {
-		return false // 0.3.0 refuses to drain a gateway that has an attached peer
-	}
-	for _, other := range sc.Sites {
-		// An older release knows no revoked issuing keys, and with strict accepts no further signer.
-		pinned := other.Org() == s.Org() && other.Has(Strict)
-		if !other.Since5() && (e.Kind == Departure || e.Kind == SecondIssuer && pinned) {
-			return false
-		}
-	}
 	return !slices.ContainsFunc(sc.Events, func(earlier Event) bool { return earlier.Site == e.Site && !e.mayFollow(earlier) })
 }
 
@@ -262,22 +251,4 @@ func (e Event) mayFollow(earlier Event) bool {
 // Has reports whether an event of the kind happens at the site.
 func (sc Scenario) Has(kind Value, site int) bool {
 	return slices.ContainsFunc(sc.Events, func(e Event) bool { return e.Kind == kind && e.Site == site })
-}
-
-// ForRelease4 returns the scenario without the documents, rules and OpenVPN clients that release 0.4.0 lacks.
-func (sc Scenario) ForRelease4() Scenario {
-	sc = sc.clone()
-	sc.NoDocuments = true
-	for i, e := range sc.Events {
-		if e.Kind == Document || e.Kind == Files {
-			sc.Events[i] = Event{Kind: ACLChange, Site: e.Site}
-		}
-		sc.Events[i].Rules = slices.DeleteFunc(e.Rules, func(rule string) bool {
-			return strings.HasPrefix(rule, "outbound") || strings.Contains(rule, " to internet") || strings.Contains(rule, " to dns")
-		})
-	}
-	for i, s := range sc.Sites {
-		sc.Sites[i].Values = slices.DeleteFunc(s.Values, func(v Value) bool { return v == Client })
-	}
-	return sc.Valid()
 }

@@ -70,7 +70,7 @@ func (f Flow) OverlaySource() bool {
 
 // Fallbacks returns the flows that a TCP dial of a member's name tries after the overlay address.
 func (f Flow) Fallbacks() (flows []Flow) {
-	if !f.Overlay() || f.Protocol != TCP || f.From.Site.Has(Release3) {
+	if !f.Overlay() || f.Protocol != TCP {
 		return nil
 	}
 	f.Query = ""
@@ -128,7 +128,7 @@ func (sc Scenario) drawFlow(from, to Endpoint, protocol string) Flow {
 	hasName := from.Netstack() && to.Is(Rootless, Leaf, PoolLaptop, Host) || from.Is(Host, Container, Phone, Client) && (to.Is(Host) || to.Attached())
 	if r.IntN(3) == 0 && hasName && !f.Local() {
 		f.Query = MeshZone
-		if to.Site.Domain() != "" && !from.Site.Has(Release3) && !to.Member() {
+		if to.Site.Domain() != "" && !to.Member() {
 			f.Query = InDomain
 		}
 	}
@@ -147,7 +147,6 @@ func families(from, to Endpoint) int {
 // queries returns the DNS queries of an endpoint about another endpoint.
 func queries(from, to Endpoint) []Query {
 	switch {
-	case from.Site.Has(Release3):
 	case from.Is(Host) && to.Is(Internet):
 		return []Query{PublicName, PrivateRecord}
 	case from.Is(Host) && to.Is(Host) && to.Site.Domain() != "":
@@ -188,7 +187,7 @@ func tested(from, to Endpoint) bool {
 	case to.Is(StaticRoute):
 		return sameSite && from.Is(Host)
 	case from.Is(Gateway): // only a WireGuard interface has no address of its own
-		return sameSite && to.Is(Phone) && from.Site.Since5()
+		return sameSite && to.Is(Phone)
 	case to.Is(Internet):
 		return from.Site.Has(ViaExit) && (from.Is(Host) || from.Attached() || from.Netstack())
 	case to.Is(Neighbour):

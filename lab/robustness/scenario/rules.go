@@ -14,7 +14,6 @@ var portLists = []string{"22", "80,40000", "1-1023", "32768-65535", "22-80", "25
 // ruleDrawer draws the lines of one ACL, or the local rules of one site. Each rule is drawn around a flow of the scenario.
 type ruleDrawer struct {
 	*rand.Rand
-	release           Site // runs the release that has to read the rules
 	local             bool
 	inbound, outbound []Flow
 	lines             []string
@@ -22,10 +21,7 @@ type ruleDrawer struct {
 
 func (sc Scenario) drawRules(r *rand.Rand, e Event) []string {
 	s := sc.Site(e.Site)
-	d := ruleDrawer{Rand: r, release: Hub, local: e.Kind == LocalRules}
-	if d.local || s.Has(OwnOrg) {
-		d.release = s
-	}
+	d := ruleDrawer{Rand: r, local: e.Kind == LocalRules}
 	enforces := func(at Endpoint) bool { return at.Site.N == s.N || !d.local && at.Site.Org() == s.Org() }
 	for _, f := range sc.Pairs() {
 		copies := 1
@@ -56,12 +52,10 @@ func (sc Scenario) drawRules(r *rand.Rand, e Event) []string {
 		d.add("allow from %s to any", d.name(pick(r, d.inbound).From, true))
 		d.add("deny from any to any")
 	}
-	if d.release.Since5() {
-		for i := 0; i < count/3 && d.outbound != nil; i++ {
-			d.addRule("outbound ", i == 0 && !d.local, d.outbound)
-		}
-		d.addDNSRules()
+	for i := 0; i < count/3 && d.outbound != nil; i++ {
+		d.addRule("outbound ", i == 0 && !d.local, d.outbound)
 	}
+	d.addDNSRules()
 	return d.lines
 }
 
@@ -80,7 +74,7 @@ func (d *ruleDrawer) addRule(direction string, allow bool, flows []Flow) {
 	f := pick(d.Rand, flows)
 	from := d.selector(f, flows, func(f Flow) string { return d.word(f.From, f.Family, true) })
 	to := d.selector(f, flows, func(f Flow) string { return d.word(f.To, f.Family, direction != "") })
-	if f.To.Is(Internet) && d.release.Since5() && d.IntN(3) == 0 {
+	if f.To.Is(Internet) && d.IntN(3) == 0 {
 		to = "internet"
 	}
 	protocol := pick(d.Rand, []string{"", "", " icmp", " sctp", " tcp", " tcp", " tcp", " udp", " udp", " udp"})
@@ -98,7 +92,7 @@ func (d *ruleDrawer) selector(f Flow, flows []Flow, word func(Flow) string) stri
 	switch n := d.IntN(6); {
 	case n < 2:
 		return "any"
-	case n > 2, d.local, d.release.Has(Release3):
+	case n > 2, d.local:
 		return word(f)
 	}
 	name := fmt.Sprint("g", len(d.lines))
@@ -127,7 +121,7 @@ func (d *ruleDrawer) name(e Endpoint, mayBeOrg bool) string {
 	switch n := d.IntN(4); {
 	case mayBeOrg && n == 0:
 		return "org:" + e.Site.Org()
-	case mayBeOrg && n == 1 && !d.release.Has(Release3):
+	case mayBeOrg && n == 1:
 		return "site:" + e.Site.Org() + "/" + e.SiteName
 	}
 	return "site:" + e.SiteName

@@ -30,10 +30,7 @@ const (
 	TLS          Value = "tls"
 	Proxy        Value = "http-proxy" // TLS through an HTTP proxy, and no other path to the hub
 	Current      Value = "this-release"
-	Release3     Value = "0.3.0"
-	Release4     Value = "0.4.0"
-	Release5     Value = "0.5.0"
-	Release6     Value = "0.6.0"
+	Released     Value = "last-release"
 	Defaults     Value = "defaults"
 	Strict       Value = "strict"
 	Differing    Value = "differing-standby" // the standby has neither strict nor local rules
@@ -59,13 +56,6 @@ const (
 	absent       Value = ""
 )
 
-// These are the needs for a feature that a release has added.
-const (
-	since6 = Current + "|" + Release6
-	since5 = since6 + "|" + Release5
-	since4 = since5 + "|" + Release4
-)
-
 // A choice is one value of a dimension.
 type choice struct {
 	value  Value
@@ -82,25 +72,25 @@ var dimensions = [][]choice{
 	{{Unmapped, 2, nil}, {Mapped, 1, nil}},
 	{{IPv4, 1, nil}, {DualStack, 2, nil}},
 	{{FounderOrg, 3, nil}, {OwnOrg, 2, nil}},
-	{{Current, 9, nil}, {Release6, 2, nil}, {Release5, 2, nil}, {Release4, 2, nil}, {Release3, 1, nil}},
-	{{Direct, 3, nil}, {Relayed, 1, nil}, {TLS, 1, nil}, {Proxy, 1, []Value{since4}}},
-	{{Defaults, 3, nil}, {Strict, 2, []Value{since4}}},
-	{{absent, 1, nil}, {Differing, 1, []Value{Pair, since4}}},
+	{{Current, 3, nil}, {Released, 1, nil}},
+	{{Direct, 3, nil}, {Relayed, 1, nil}, {TLS, 1, nil}, {Proxy, 1, nil}},
+	{{Defaults, 3, nil}, {Strict, 2, nil}},
+	{{absent, 1, nil}, {Differing, 1, []Value{Pair}}},
 	{{Host, 1, nil}},
 	{{absent, 2, nil}, {Container, 1, nil}},
 	{{absent, 3, nil}, {Phone, 2, nil}},
 	{{absent, 2, nil}, {Router, 1, nil}},
-	{{absent, 3, nil}, {Client, 1, []Value{since5}}},
-	{{absent, 1, nil}, {Rootless, 2, nil}, {Office, 1, nil}, {PoolLaptop, 1, []Value{since5}}, {Leaf, 1, []Value{since4}}},
+	{{absent, 3, nil}, {Client, 1, nil}},
+	{{absent, 1, nil}, {Rootless, 2, nil}, {Office, 1, nil}, {PoolLaptop, 1, nil}, {Leaf, 1, nil}},
 	{{absent, 7, nil}, {Ephemeral, 1, nil}},
 	{{absent, 1, nil}, {AtStandby, 1, []Value{Pair, Phone + "|" + Router + "|" + Client}}},
-	{{absent, 1, nil}, {PublicDomain, 1, []Value{since4}}, {Domain, 2, []Value{since4}}},
-	{{absent, 2, nil}, {SNAT, 1, []Value{since4}}},
-	{{absent, 1, nil}, {ViaExit, 1, []Value{since5}}},
-	{{absent, 3, nil}, {Silent, 1, []Value{since5}}},
+	{{absent, 1, nil}, {PublicDomain, 1, nil}, {Domain, 2, nil}},
+	{{absent, 2, nil}, {SNAT, 1, nil}},
+	{{absent, 1, nil}, {ViaExit, 1, nil}},
+	{{absent, 3, nil}, {Silent, 1, nil}},
 	{{absent, 1, nil}, {StaticRoute, 1, []Value{IsRouter + "|" + ViaExit}}},
-	{{absent, 2, nil}, {ForeignMark, 1, []Value{since6}}},
-	{{absent, 1, nil}, {Summary, 1, []Value{since6, Single, IsRouter}}},
+	{{absent, 2, nil}, {ForeignMark, 1, nil}},
+	{{absent, 1, nil}, {Summary, 1, []Value{Single, IsRouter}}},
 }
 
 // Scenario is a mesh and what happens to it.
@@ -108,8 +98,6 @@ type Scenario struct {
 	Seed   uint64
 	Sites  []Site // without the hub
 	Events []Event
-	// NoDocuments says that an organisation adds its second issuer without a document.
-	NoDocuments bool `json:"-"`
 }
 
 // Site is a LAN with its gateways, and the endpoints and members that belong to it.
@@ -123,12 +111,6 @@ var Hub = Site{N: 1, Values: []Value{Single, IsRouter, WholeLAN, Unmapped, DualS
 
 // Has reports whether the site has the value.
 func (s Site) Has(v Value) bool { return slices.Contains(s.Values, v) }
-
-// Since5 reports whether the site runs release 0.5.0 or a later release.
-func (s Site) Since5() bool { return s.satisfies([]Value{since5}) }
-
-// Since6 reports whether the site runs release 0.6.0 or a later release.
-func (s Site) Since6() bool { return s.satisfies([]Value{since6}) }
 
 // Hardened reports whether a meshd of the site has the site's strict and local rules.
 func (s Site) Hardened(daemon string) bool { return !s.Has(Differing) || daemon != s.LastGateway() }

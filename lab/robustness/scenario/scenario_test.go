@@ -54,7 +54,7 @@ func TestCoverageCountsPossiblePairsAtOneSite(t *testing.T) {
 	for pair, want := range map[string]bool{
 		"pair+phone": false, "phone+kill": false, // covered
 		"pair+map": true, "map+kill": true, // at different sites
-		"one-gateway+pair": false, "one-gateway+drain": false, "0.3.0+strict": false, "0.3.0+http-proxy": false, // impossible
+		"one-gateway+pair": false, "one-gateway+drain": false, "this-release+upgrade": false, "pair+summary": false, // impossible
 	} {
 		if got := slices.Contains(missing, pair); got != want {
 			t.Errorf("%s is missing: %v, want %v", pair, got, want)

@@ -53,7 +53,7 @@ func reductions(sc Scenario) iter.Seq[func(*Scenario)] {
 
 // Valid gives each site one possible value of each dimension, and drops the events that cannot happen.
 func (sc Scenario) Valid() Scenario {
-	valid := Scenario{Seed: sc.Seed, NoDocuments: sc.NoDocuments}
+	valid := Scenario{Seed: sc.Seed}
 	for _, s := range sc.Sites {
 		site := Site{N: s.N}
 		for _, dimension := range dimensions {
