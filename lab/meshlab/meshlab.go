@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net"
 	"net/http"
@@ -183,6 +184,15 @@ func (l *Lab) Reload(host string) error { return l.Process(host).Signal(syscall.
 // Status queries the control socket of the daemon on host. Tests poll the status, and starting meshd status each time
 // would take more CPU than the gateways do.
 func (l *Lab) Status(ctx context.Context, host string) (s core.Status, err error) {
+	err = l.Get(ctx, host, "/v1/status", &s)
+	return s, err
+}
+
+// ErrRefused says that the control socket has answered with an error.
+var ErrRefused = errors.New("refused")
+
+// Get requests a path from the control socket of the daemon on host, and decodes the answer into v.
+func (l *Lab) Get(ctx context.Context, host, path string, v any) error {
 	dial := func(context.Context, string, string) (conn net.Conn, err error) {
 		err = l.world.Host(host).Do(func() (err error) {
 			conn, err = new(net.Dialer).DialContext(ctx, "unix", "/run/meshd/meshd.sock")
@@ -190,22 +200,22 @@ func (l *Lab) Status(ctx context.Context, host string) (s core.Status, err error
 		})
 		return conn, err
 	}
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://meshd/v1/status", nil)
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://meshd"+path, nil)
 	if err != nil {
-		return s, err
+		return err
 	}
 	resp, err := (&http.Transport{DialContext: dial, DisableKeepAlives: true}).RoundTrip(req)
 	if err != nil {
-		return s, fmt.Errorf("status of %s: %w", host, err)
+		return fmt.Errorf("%s of %s: %w", path, host, err)
 	}
 	defer resp.Body.Close()
 	if resp.StatusCode != http.StatusOK {
-		return s, fmt.Errorf("status of %s: %s", host, resp.Status)
+		return fmt.Errorf("%s of %s: %w: %s", path, host, ErrRefused, resp.Status)
 	}
-	if err := json.NewDecoder(resp.Body).Decode(&s); err != nil {
-		return s, fmt.Errorf("status of %s: %w", host, err)
+	if err := json.NewDecoder(resp.Body).Decode(v); err != nil {
+		return fmt.Errorf("%s of %s: %w", path, host, err)
 	}
-	return s, nil
+	return nil
 }
 
 // Add makes g a gateway of the mesh that the gateway on issuer founded, and
