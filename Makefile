@@ -74,13 +74,13 @@ timing: ## every budget of real time and lost packets (SUITES=, SKIP=); root, an
 deps: ## install the programs that tests need (as root with apt-get; otherwise list what is missing)
 	.ci/deps
 
-bin/tools/meshd-%:
-	.ci/release meshd $* $@
+bin/tools/meshd-released: internal/version/releases.txt
+	.ci/release meshd "$$(.ci/release last)" $@ && touch $@
 
 # Every other target is the suite of that name.
 %: always
 	@$(RUN_SUITES) run '$@'
-Makefile: ;
+Makefile internal/version/releases.txt: ;
 
 ##@ Build
 

@@ -48,6 +48,9 @@ prelude: |
     [[ ! $packages ]] || go_test "$@" $packages
   }
 
+  # packages_with prints the packages outside the laboratories that have a test whose name begins with a pattern of grep.
+  packages_with() { grep -rl --include='*_test.go' --exclude-dir=lab "^func \($1\)" . | xargs dirname | sort -u; }
+
   # By default, a program with the race detector sleeps for a second when it exits.
   use_race_detector() { export CGO_ENABLED=1 GORACE=atexit_sleep_ms=0; }
   # The race detector makes the arithmetic of handshakes, signatures and key derivation several times slower. CI therefore
@@ -96,6 +99,14 @@ suites:
     help: go vet on every module and with every build tag
     about: ... .ci/vet
     run: .ci/vet
+
+  - name: compatibility
+    tier: always
+    help: the examples of the last release compile, and its flags, keys, JSON fields and exit codes stay or have an upgrade step
+    about: ... .ci/release
+    run: |
+      go run ./lab/compatibility
+      go_test -run '^TestReleased|^TestPublishedSchemaIsCurrent' $(packages_with 'TestReleased\|TestPublishedSchemaIsCurrent')
 
   - name: demo
     tier: always
@@ -178,14 +189,6 @@ suites:
     about: overlay/internal/datapath/netstack lab/bench/embed/rivals/... .ci/newer-gvisor
     run: .ci/newer-gvisor
 
-  - name: released
-    tier: ci
-    help: the exported Go API is compatible with every release
-    about: >
-      overlay overlay/meshnet overlay/meshtest overlay/openvpn overlay/overlaytest overlay/wireguard meshd/control planet
-      overlay/internal/model/... internal/version lab/tools/go.mod .ci/released .ci/release
-    run: .ci/released
-
   - name: tidy-check
     tier: ci
     help: go.mod and go.sum are tidy
@@ -217,7 +220,7 @@ suites:
     help: the robustness test with the scenarios that have found faults; root
     about: overlay/internal/host/... overlay/internal/routing/... overlay/internal/admission/acl lab/robustness/...
     needs: ip nft openvpn squid
-    builds: bin/meshd bin/tools/meshd-0.4.0
+    builds: bin/meshd bin/tools/meshd-released
     run: netns_run ./lab/robustness -meshd bin/meshd -shrink 0 lab/robustness/testdata/*.json
     privileged: true
 
@@ -302,15 +305,16 @@ suites:
 
   - name: demo-packages
     tier: heavy
-    help: under systemd, install the .deb, join, reboot, upgrade during a transfer, and purge (RELEASED=meshd of 0.2.0); root, Debian
+    help: under systemd, install the .deb, join, reboot, upgrade during a transfer, replace the last release, and purge; root, Debian
     about: meshd packaging/... lab/demo/packages
     needs: ip nft lintian
+    builds: bin/tools/meshd-released
     run: |
       rm -rf bin/lab/packages
       make dist DIST_PLATFORMS="$native" VERSION=0.0.1 DIST=bin/lab/packages/1
       make dist DIST_PLATFORMS="$native" VERSION=0.0.2 DIST=bin/lab/packages/2
       lintian --fail-on error bin/lab/packages/2/*.deb
-      go run ./lab/demo/packages -old bin/lab/packages/1 -new bin/lab/packages/2 -released "${RELEASED:-}"
+      go run ./lab/demo/packages -old bin/lab/packages/1 -new bin/lab/packages/2 -released bin/tools/meshd-released
     timed: true
 
   - name: timing-tests
@@ -334,19 +338,14 @@ suites:
 
   - name: e2e-released
     tier: heavy
-    help: rolling upgrade of a mesh from every release, and who reaches whom before and after it; root, minutes
-    about: meshd lab/meshlab .ci/release
+    help: rolling upgrade of a mesh from the last release under traffic, and the stored data of every release; root, minutes
+    about: meshd kubeinit testbed/... lab/meshlab .ci/release
     needs: wg wireguard-go
-    builds: deps bin/meshd
+    builds: deps bin/meshd bin/tools/meshd-released
     run: |
-      for release in $(.ci/release); do
-        echo "upgrade from $release"
-        make "bin/tools/meshd-$release"
-        RELEASE=$release MESHD=$meshd MESHD_RELEASED=$root/bin/tools/meshd-$release \
-          netns_test -tags 'integration released' -count=1 -v -run ^TestReleased ./lab/meshlab
-      done
-      MESHD_RELEASED=$root/bin/tools/meshd-$(.ci/release | tail -n 1) MESHD=$meshd \
-        netns_test -tags 'integration released' -count=1 -v -run ^TestUpgrade ./lab/meshlab | tee bin/upgrade.log
+      MESHD=$meshd MESHD_RELEASED=$root/bin/tools/meshd-released \
+        netns_test -tags 'integration released' -count=1 -v -run '^TestReleased|^TestUpgrade' ./lab/meshlab | tee bin/upgrade.log
+      go_test -count=1 -run '^TestStored|OfEveryRelease|OfARelease' $(packages_with 'TestStored\|TestStateOfEveryRelease')
       grep ^upgrade: bin/upgrade.log
     timed: true
 
@@ -355,15 +354,15 @@ suites:
     help: three organisations change signers, sites and rules through their files; root, minutes
     about: meshd lab/demo/consortium
     needs: git ip nft
-    builds: bin/meshd bin/tools/meshd-0.4.0
-    run: go run ./lab/demo/consortium -meshd bin/meshd -released bin/tools/meshd-0.4.0
+    builds: bin/meshd bin/tools/meshd-released
+    run: go run ./lab/demo/consortium -meshd bin/meshd -released bin/tools/meshd-released
 
   - name: robustness
     tier: heavy
     help: real meshes against a model of who reaches whom, for SEEDS (50) seeds from SEED (random) on (MESHD=); root
     about: meshd lab/robustness/...
     needs: ip nft openvpn squid
-    builds: bin/tools/meshd-0.3.0 bin/tools/meshd-0.4.0 bin/tools/meshd-0.5.0 bin/tools/meshd-0.6.0
+    builds: bin/tools/meshd-released
     run: |
       [[ ${MESHD:-} ]] || make bin/meshd
       netns_run ./lab/robustness -meshd "${MESHD:-bin/meshd}" -seeds "${SEEDS:-50}" -seed "${SEED:-0}" "$@"
@@ -788,7 +787,7 @@ suites:
 
   - name: demo-disaster
     tier: heavy
-    help: a cluster survives administrators' changes and the loss of its control plane (BUILT_BY=older kubeinit); root
+    help: a cluster survives administrators' changes and the loss of its control plane (BUILT_BY=kubeinit of the last release); root
     about: kubeinit lab/demo/disaster
     needs: ip nft
     builds: bin/meshd bin/kubeinit
@@ -837,6 +836,15 @@ suites:
     help: check .github/workflows with actionlint
     run: go run github.com/rhysd/actionlint/cmd/actionlint@v1.7.12
 
+  - name: record-state
+    tier: manual
+    help: record the state directories of the meshd of RELEASE (the last), for the tests of stored data; root, two minutes
+    needs: ip nft openssl openvpn ping
+    run: |
+      release=${RELEASE:-$(.ci/release last)}
+      .ci/release meshd "$release" bin/tools/meshd-recorded
+      netns_run ./lab/recordstate -release "$release" -meshd bin/tools/meshd-recorded
+
   - name: limits
     tier: manual
     help: write the manual's table of size limits from the constants
@@ -852,7 +860,7 @@ suites:
     run: |
       options=(-earlier "${EARLIER:-}")
       if [[ ! ${EARLIER:-} ]]; then
-        .ci/release meshd "$(.ci/release | tail -n 1)" bin/tools/meshd-released
+        make bin/tools/meshd-released
         options=(-earlier bin/tools/meshd-released -out "$benchmarks")
       fi
       netns_run ./lab/bench ${SECTIONS:+-sections "$SECTIONS"} "${options[@]}"

@@ -43,13 +43,13 @@ jobs:
       matrix:
         include:
           - { name: test, make: test-long test-agent race-short }
-          - { name: lint, make: vet lint lint-workflows tidy-check released }
+          - { name: lint, make: vet lint lint-workflows tidy-check compatibility }
           - { name: build, make: build-all cross newer-gvisor dist DIST_PLATFORMS=linux/amd64 }
           - { name: simulators, make: sim-ci }
     steps:
       - uses: actions/checkout@v6
         with:
-          fetch-depth: 0 # the tests build earlier releases
+          fetch-depth: 0 # the tests build the last release
           persist-credentials: false
       - uses: ./.github/actions/setup
         with:

@@ -16,28 +16,22 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
-// first and a run this program, and old that of the release. A leaf joins at the host gw-app.
-// A release that knows leaves must serve as a home gateway, so a then stays out of the mesh.
+// first runs this program, and old that of the last release. A leaf joins at the host gw-app, and has both as its home gateways.
 func TestReleasedGatewaySharesAMeshWithLeaves(t *testing.T) {
 	if err := netlab.Elevate(); err != nil {
 		t.Fatal(err)
 	}
 	ctx, program := within(t, 2*time.Minute), os.Getenv("MESHD")
-	lab, err := meshlab.StartInternet(ctx, program, meshlab.Site{Name: "first"}, meshlab.Site{Name: "a"}, meshlab.Site{Name: "old"}, meshlab.Site{Name: "app"})
+	lab, err := meshlab.StartInternet(ctx, program, meshlab.Site{Name: "first"}, meshlab.Site{Name: "old"}, meshlab.Site{Name: "app"})
 	w := internet{lab, t}
 	w.must(err)
 	defer func() { w.must(w.Close()) }()
 	var gateways []meshlab.Gateway
-	for i, s := range w.Sites[:3] {
+	for i, s := range w.Sites[:2] {
 		gateways = append(gateways, meshlab.Gateway{Host: "gw-" + s.Name, Site: s.Name, Prefixes: []netip.Prefix{netip.MustParsePrefix(fmt.Sprintf("10.0.%d.0/24", i+1))}})
 	}
-	knowsLeaves := !slices.Contains([]string{"0.1.0", "0.2.0", "0.3.0"}, os.Getenv("RELEASE"))
-	current := gateways[:2]
-	if knowsLeaves {
-		current = gateways[:1]
-	}
-	w.must(w.Up(ctx, "acme", current))
-	ticket, err := w.Ticket(ctx, "gw-first", gateways[2])
+	w.must(w.Up(ctx, "acme", gateways[:1]))
+	ticket, err := w.Ticket(ctx, "gw-first", gateways[1])
 	w.must(err)
 	w.Use(os.Getenv("MESHD_RELEASED"))
 	_, err = w.Join(ctx, "gw-old", ticket)
@@ -68,14 +62,8 @@ func TestReleasedGatewaySharesAMeshWithLeaves(t *testing.T) {
 			return nil
 		}))
 	}
-	if knowsLeaves {
-		up("gw-app", "gw-first", "gw-old")
-		up("gw-old", "app-1", "gw-first")
-	} else {
-		up("gw-app", "gw-a", "gw-first")
-		up("gw-a", "app-1", "gw-first", "gw-old")
-		up("gw-old", "gw-a", "gw-first")
-	}
+	up("gw-app", "gw-first", "gw-old")
+	up("gw-old", "app-1", "gw-first")
 
 	// Anti-entropy with the release goes on, and offers it no record that it would refuse.
 	counters := func() map[string]uint64 {

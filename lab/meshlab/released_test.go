@@ -1,4 +1,4 @@
-//go:build released
+//go:build released && integration
 
 package meshlab_test
 
@@ -7,6 +7,7 @@ import (
 	"net/netip"
 	"os"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -16,14 +17,14 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
-// All state is written by the release: RELEASE is its number, MESHD_RELEASED its meshd.
-// b keeps its program, and c is removed.
+// MESHD_RELEASED, the meshd of the last release, builds the mesh. Its gateways are upgraded one at a time, while a TCP
+// connection runs from a to b. Before the turn of b, the upgraded issuers change the mesh, and remove c.
 func TestReleasedMeshIsUpgradedWithoutAStep(t *testing.T) {
 	testwait.Timed(t)
 	if err := netlab.Elevate(); err != nil {
 		t.Fatal(err)
 	}
-	ctx, program := within(t, 3*time.Minute), os.Getenv("MESHD")
+	ctx, program := within(t, 5*time.Minute), os.Getenv("MESHD")
 	lab, err := meshlab.StartInternet(ctx, os.Getenv("MESHD_RELEASED"), meshlab.Site{Name: "first"}, meshlab.Site{Name: "a"}, meshlab.Site{Name: "b"}, meshlab.Site{Name: "c"})
 	w := internet{lab, t}
 	w.must(err)
@@ -42,12 +43,26 @@ func TestReleasedMeshIsUpgradedWithoutAStep(t *testing.T) {
 		}
 		return string(out)
 	}
-	for _, host := range []string{"gw-first", "gw-a"} {
-		w.must(w.Stop(ctx, host))
+	const rate = 1 << 18
+	transfer, err := w.World().StartCopy(ctx, netlab.CopyOptions{From: "a", To: "b", Rate: rate})
+	w.must(err)
+	upgrade := func(host string) {
+		w.must(transfer.Await(ctx, rate))
+		w.must(w.Process(host).Signal(syscall.SIGUSR2))
+		<-w.Process(host).Done()
 		w.must(w.Run(ctx, host))
+		w.must(transfer.Await(ctx, rate))
+	}
+	reachAll := func() {
 		_, _, err := w.WaitFull(ctx, netlab.PingOptions{}, nil)
 		w.must(err)
 	}
+	reachAll()
+	for _, host := range []string{"gw-first", "gw-c"} {
+		w.losesNothing(ctx, "the upgrade of "+host, func() { upgrade(host); reachAll() })
+	}
+	upgrade("gw-a")
+	reachAll()
 	w.postQuantum(ctx, "first", "a")
 	w.losesNothing(ctx, "a second issuer, a wider grant, a policy and a removal", func() {
 		says("gw-first", "issuer add gw-a --yes", "issuers: gw-a, gw-first")
@@ -56,10 +71,8 @@ func TestReleasedMeshIsUpgradedWithoutAStep(t *testing.T) {
 		says("gw-a", "grants", "10.0.3.0/24")
 		says("gw-first", "grants add gw-b 10.9.0.0/24", "has its certificate")
 		w.must(w.Shell(ctx, "gw-a", "echo deny from any to any tcp 23 >policy"))
-		// 0.1.0 has no ACLs, and the command must name the gateways that will not enforce this one.
-		before := os.Getenv("RELEASE") == "0.1.0"
-		if out := says("gw-a", "policy set policy --yes", "+ deny from any"); strings.Contains(out, "gw-b") != before {
-			t.Errorf("policy set warns of gw-b: %v, want %v", !before, before)
+		if out := says("gw-a", "policy set policy --yes", "+ deny from any"); strings.Contains(out, "gw-b") {
+			t.Error("policy set warns of gw-b, which enforces the ACL")
 		}
 		says("gw-a", "remove c --stolen --yes", "gw-c")
 		w.must(meshlab.Await(ctx, func() error {
@@ -70,4 +83,10 @@ func TestReleasedMeshIsUpgradedWithoutAStep(t *testing.T) {
 		}))
 	})
 	w.copies(ctx, "a", "b")
+	upgrade("gw-b")
+	says("gw-b", "policy show", "tcp 23")
+	gap, err := transfer.Finish()
+	w.must(err)
+	fmt.Printf("upgrade: gateways 4, one TCP connection carried %d bytes intact, longest pause %v\n",
+		transfer.Arrived(), gap.Round(time.Millisecond))
 }

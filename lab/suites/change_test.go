@@ -18,7 +18,7 @@ func TestChangeSelectsSuites(t *testing.T) {
 		{"overlay/internal/host/hostnet/table_test.go", "robustness-ci", "race", "demo-nat"},
 		{"overlay/internal/peering/path/peer.go", "test-meshes sim-ci", "sim robustness", "openvpn"},
 		{"overlay/internal/datapath/udp/udp_windows.go", "cross", "openvpn", "model"},
-		{"overlay/meshnet/meshnet.go", "released", "e2e-embed", "openvpn"},
+		{"overlay/meshnet/meshnet.go", "", "e2e-embed", "openvpn"},
 		{"kubeinit/internal/operations/preflight/facts/facts.sh", "", "conformance firewalls", "demo-nat sim"},
 		{"docs/dns.md", "", "e2e-dns test-long", "race demo-nat"},
 		{".ci/deps", "", "integration", "demo-nat"},

@@ -159,17 +159,6 @@ func TestFirstCommandsDoLittle(t *testing.T) {
 	}
 }
 
-// Scripts of users call the targets of earlier releases.
-func TestReleasedTargetsStay(t *testing.T) {
-	tr := newTree(t)
-	help := tr.mustMake("help-all")
-	for target := range strings.FieldsSeq(read(t, "testdata/released.txt")) {
-		if !strings.Contains(help, "  make "+target+" ") {
-			t.Errorf("make help-all does not list the released target %s", target)
-		}
-	}
-}
-
 func TestEveryCommandIsValidBash(t *testing.T) {
 	table := realTable(t)
 	for _, s := range table.Suites {

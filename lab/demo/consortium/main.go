@@ -30,7 +30,7 @@ const (
 type consortium struct {
 	*meshlab.Lab
 	out          io.Writer
-	released     string // meshd of 0.4.0
+	released     string // meshd of the last release
 	repositories string // the directory with the git repository of each organisation
 
 	eth, uni, inst *organisation
@@ -41,10 +41,10 @@ type consortium struct {
 }
 
 func main() {
-	released := flag.String("released", "", "meshd of release 0.4.0")
+	released := flag.String("released", "", "meshd of the last release")
 	meshlab.Main("consortium", func(ctx context.Context, meshd string, out io.Writer) error {
 		if *released == "" {
-			return errors.New("want -released with the meshd of release 0.4.0")
+			return errors.New("want -released with the meshd of the last release")
 		}
 		return run(ctx, meshd, *released, out)
 	})

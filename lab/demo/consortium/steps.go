@@ -35,8 +35,8 @@ func (c *consortium) steps() []step {
 		{"The first signer's hardware is replaced", c.replaceSigner},
 		{"An administrator leaves with a backup of a signer", c.depart},
 		{"The remaining signer is restored from before that departure", c.restore},
-		{"A gateway of 0.4.0 joins", c.addOldGateway},
-		{"The gateway of 0.4.0 follows a change", c.changeWithOldGateway},
+		{"A gateway of the last release joins", c.addOldGateway},
+		{"The gateway of the last release follows a change", c.changeWithOldGateway},
 		{"The pool is deleted", c.deletePool},
 	}
 }
@@ -246,8 +246,7 @@ func (c *consortium) deletePool(ctx context.Context) error {
 
 func (c *consortium) addOldGateway(ctx context.Context) error {
 	c.addSite(c.uni, "uni-old")
-	return harness.Steps(ctx, c.apply(c.uni, ""), c.join(uniOld, uniOld, ""), c.start(uniOld, ""),
-		c.says(uniMain, "plan "+fileName, "need an upgrade: "+uniOld))
+	return harness.Steps(ctx, c.apply(c.uni, ""), c.join(uniOld, uniOld, ""), c.start(uniOld, ""))
 }
 
 func (c *consortium) changeWithOldGateway(ctx context.Context) error {

@@ -6,7 +6,7 @@
 //	gw20  joins, reboots and is upgraded; pc20 is on its LAN
 //	gw30  the same; pc30 is on its LAN
 //	gw40  runs the container image
-//	gw50  with -released: moves from a manual installation of that release to the package
+//	gw50  moves from a manual installation of the last release to the package
 package main
 
 import (
@@ -47,11 +47,14 @@ func main() {
 	var d demo
 	flag.StringVar(&d.old, "old", "", "`DIR` of make dist with the version to install")
 	flag.StringVar(&d.next, "new", "", "`DIR` of make dist with the version to upgrade to")
-	flag.StringVar(&d.released, "released", "", "meshd `PROGRAM` of a release without packages; empty leaves that step out")
+	flag.StringVar(&d.released, "released", "", "meshd `PROGRAM` of the last release")
 	harness.Main("demo-packages", d.run)
 }
 
 func (d *demo) run(ctx context.Context, out io.Writer) (err error) {
+	if d.released == "" {
+		return errors.New("want -released with the meshd of the last release")
+	}
 	topology := netlab.Topology{Nets: []netlab.Net{{Name: "underlay", Prefixes: []netip.Prefix{netlab.Underlay4}}}}
 	for _, site := range []netlab.Site{
 		{Number: 10},
@@ -60,9 +63,7 @@ func (d *demo) run(ctx context.Context, out io.Writer) (err error) {
 		{Number: 40},
 		{Number: 50},
 	} {
-		if site.Number != 50 || d.released != "" {
-			topology.AddSite(site)
-		}
+		topology.AddSite(site)
 	}
 	if d.world, err = kubelab.StartMachines(ctx, topology, func(format string, args ...any) { fmt.Printf(format+"\n", args...) }); err != nil {
 		return err

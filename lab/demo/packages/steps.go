@@ -123,12 +123,9 @@ func (d *demo) container(ctx context.Context) error {
 	return errors.Join(err, d.expect(ctx, "gw40", "head -n 5 /root/container.log", "joined mesh acme"))
 }
 
-// migrate follows docs/upgrading.md from a release that has no package and cannot be taken over.
+// migrate follows docs/upgrading.md from a meshd that was installed by hand.
 func (d *demo) migrate(ctx context.Context) error {
-	if d.released == "" {
-		return nil
-	}
-	meshlab.Section(os.Stdout, "from a manual installation of an earlier release to the package")
+	meshlab.Section(os.Stdout, "from a manual installation of the last release to the package")
 	if err := errors.Join(d.upload(ctx, "gw50", d.released, "/usr/local/bin/meshd"), d.ticket(ctx, "gw50")); err != nil {
 		return err
 	}

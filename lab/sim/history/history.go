@@ -23,7 +23,7 @@ type Site struct {
 	Access Access
 	// Named says that a public gateway has a dynamic DNS name in its endpoints. The name follows the address.
 	Named bool `json:",omitempty"`
-	// Seeded says that the name is in the seeds of the other sites instead, as for a gateway of 0.5.0.
+	// Seeded says that the name is in the seeds of the other sites instead.
 	Seeded  bool `json:",omitempty"`
 	Relay   bool `json:",omitempty"`
 	Metered bool `json:",omitempty"`
