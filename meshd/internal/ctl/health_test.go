@@ -1,9 +1,15 @@
 package ctl
 
 import (
+	"context"
 	"net/http"
 	"net/http/httptest"
+	"net/netip"
 	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 func TestHealthRefusesAQueryThatItCannotAnswer(t *testing.T) {
@@ -23,4 +29,37 @@ func TestHealthRefusesAQueryThatItCannotAnswer(t *testing.T) {
 			t.Errorf("query %q: status %d, want %d: %s", query, w.Code, want, w.Body)
 		}
 	}
+}
+
+// silentExit is a gateway whose exit gateway has warnings, and never sends them.
+type silentExit struct {
+	Mesh
+	noPeers
+}
+
+func (silentExit) Status() core.Status {
+	return core.Status{
+		Self:  core.SelfStatus{ExitNode: "hq", ExitGateway: "gw-hq"},
+		Peers: []core.PeerStatus{{Gateway: "gw-hq", Site: "hq", State: core.PeerUp, HasWarnings: true}},
+	}
+}
+
+func (silentExit) PeerFindings(ctx context.Context) []core.GatewayFindings {
+	<-ctx.Done()
+	return nil
+}
+
+func TestSilentExitGatewayDoesNotFailOrDelayTheHealthCheck(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := &Server{Mesh: silentExit{}, RouteSets: new(fakeKeeper), Overview: silentExit{}}
+		start := time.Now()
+		_, err := s.health(t.Context(), HealthRequest{Prefixes: []netip.Prefix{netip.MustParsePrefix("192.168.10.0/24")}})
+		if waited := time.Since(start); err != nil || waited > 0 {
+			t.Errorf("with a prefix: error %v after %v", err, waited)
+		}
+		verdict, err := s.health(t.Context(), HealthRequest{})
+		if waited := time.Since(start); err != nil || !verdict.Healthy || len(verdict.Unknown) != 1 || waited >= HealthLimit {
+			t.Errorf("without a prefix: %+v, %v after %v", verdict, err, waited)
+		}
+	})
 }
