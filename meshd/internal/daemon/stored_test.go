@@ -19,6 +19,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/internal/testsupport/meshdstate"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
@@ -106,7 +107,7 @@ func checkStart(t *testing.T, recorded meshdstate.Gateway, dir string, store cor
 		}
 	}
 	for _, f := range server.Status().Findings {
-		if f.Check == "state-damaged" {
+		if f.Check == check.StateDamaged {
 			t.Errorf("warning: %s", f.Cause)
 		}
 	}
