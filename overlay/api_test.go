@@ -236,6 +236,9 @@ func TestAPINamesEveryTypeThatItReaches(t *testing.T) {
 		}
 	}
 	for at, declared := range stable {
+		if slices.Contains(strings.Split(at.pkg, "/"), "internal") {
+			t.Errorf("%v is part of the stable API, but is declared in an internal package", at)
+		}
 		for _, used := range declared.types {
 			if usedAt, _ := d.resolve(used); stable[usedAt] == nil {
 				t.Errorf("%v uses %v, which needs an alias in package overlay", at, used)

@@ -26,8 +26,8 @@
 // [Mesh.Status] is a snapshot, and [Mesh.Watch] a stream of events. [Mesh.Issuer] lists and revokes members and tickets.
 // [Mesh.Trust] has the CAs, the signed ACL and the audit log.
 //
-// The other types of this package are the arguments and results of those calls. Each is an alias, whose comment leads to
-// its fields and methods.
+// The other types of this package are the arguments and results of those calls. Most are aliases, whose comments lead to
+// their fields and methods.
 //
 // # Stability
 //
@@ -35,6 +35,6 @@
 // breaks such a program only where users gain by it, and CHANGELOG.md then has the upgrade step.
 //
 // That promise covers the names of this package, with the fields and methods of its aliases. Structs may gain fields, so
-// write their literals with field names. Import this package, and not the package that an alias leads to:
-// [github.com/planetmesh/planetmesh/overlay/core] also has what only meshd needs, and that can change in any release.
+// write their literals with field names. Import this package, and not the packages that the aliases lead to.
+// Those also have what only meshd needs, which can change in any release.
 package overlay

@@ -1,6 +1,9 @@
 package overlay
 
-import "github.com/planetmesh/planetmesh/overlay/core"
+import (
+	"github.com/planetmesh/planetmesh/overlay/core"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
+)
 
 // These are the errors of a store. Test all errors with errors.Is.
 var (
@@ -56,11 +59,11 @@ var (
 // UnreachableError says why a host is unreachable; see [core.UnreachableError].
 type UnreachableError = core.UnreachableError
 
-// GrantError says that a prefix lies outside the grant; see [core.GrantError].
-type GrantError = core.GrantError
+// GrantError says that a prefix lies outside the grant; see [meshtypes.GrantError].
+type GrantError = meshtypes.GrantError
 
-// OverlapError says that another site holds a prefix; see [core.OverlapError].
-type OverlapError = core.OverlapError
+// OverlapError says that another site holds a prefix; see [meshtypes.OverlapError].
+type OverlapError = meshtypes.OverlapError
 
-// SettingsError names the sysctls that a container cannot set; see [core.SettingsError].
-type SettingsError = core.SettingsError
+// SettingsError names the sysctls that a container cannot set; see [meshtypes.SettingsError].
+type SettingsError = meshtypes.SettingsError

@@ -63,7 +63,7 @@ func (m *Mesh) Addrs() []netip.Addr { return m.core().Addrs() }
 func (m *Mesh) WhoIs(addr netip.Addr) (Caller, error) { return m.core().WhoIs(addr) }
 
 // Status returns a snapshot of this gateway's view of the mesh.
-func (m *Mesh) Status() Status { return m.core().Status() }
+func (m *Mesh) Status() Status { return statusOf(m.core().Status()) }
 
 // Self returns Status().Self without Shaping and Queue, and without the cost of describing every peer and route.
 func (m *Mesh) Self() SelfStatus { return m.core().Self() }

@@ -1,6 +1,9 @@
 package overlay
 
-import "github.com/planetmesh/planetmesh/overlay/core"
+import (
+	"github.com/planetmesh/planetmesh/overlay/core"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
+)
 
 // The defaults and special values of Config, TicketRequest and Impairment.
 const (
@@ -14,38 +17,38 @@ const (
 // Config has the settings of [Open]; see [core.Config].
 type Config = core.Config
 
-// DeviceKind is the kind of network device; see [core.DeviceKind].
-type DeviceKind = core.DeviceKind
+// DeviceKind is the kind of network device; see [meshtypes.DeviceKind].
+type DeviceKind = meshtypes.DeviceKind
 
 // The kinds of devices.
 const (
-	DeviceTUN      DeviceKind = core.DeviceTUN
-	DeviceNetstack DeviceKind = core.DeviceNetstack
-	DeviceNone     DeviceKind = core.DeviceNone
+	DeviceTUN      DeviceKind = meshtypes.DeviceTUN
+	DeviceNetstack DeviceKind = meshtypes.DeviceNetstack
+	DeviceNone     DeviceKind = meshtypes.DeviceNone
 )
 
-// Datapath is the WireGuard implementation behind a TUN device; see [core.Datapath].
-type Datapath = core.Datapath
+// Datapath is the WireGuard implementation behind a TUN device; see [meshtypes.Datapath].
+type Datapath = meshtypes.Datapath
 
 // The data paths.
 const (
-	DatapathAuto        Datapath = core.DatapathAuto
-	DatapathKernel      Datapath = core.DatapathKernel
-	DatapathUserspace   Datapath = core.DatapathUserspace
-	DatapathWireGuardGo Datapath = core.DatapathWireGuardGo
+	DatapathAuto        Datapath = meshtypes.DatapathAuto
+	DatapathKernel      Datapath = meshtypes.DatapathKernel
+	DatapathUserspace   Datapath = meshtypes.DatapathUserspace
+	DatapathWireGuardGo Datapath = meshtypes.DatapathWireGuardGo
 )
 
-// Offload has the switches of the kernel's offloads; see [core.Offload].
-type Offload = core.Offload
+// Offload has the switches of the kernel's offloads; see [meshtypes.Offload].
+type Offload = meshtypes.Offload
 
-// OffloadMode is one of these switches; see [core.OffloadMode].
-type OffloadMode = core.OffloadMode
+// OffloadMode is one of these switches; see [meshtypes.OffloadMode].
+type OffloadMode = meshtypes.OffloadMode
 
 // The modes of an offload.
 const (
-	OffloadAuto OffloadMode = core.OffloadAuto
-	OffloadOn   OffloadMode = core.OffloadOn
-	OffloadOff  OffloadMode = core.OffloadOff
+	OffloadAuto OffloadMode = meshtypes.OffloadAuto
+	OffloadOn   OffloadMode = meshtypes.OffloadOn
+	OffloadOff  OffloadMode = meshtypes.OffloadOff
 )
 
 // PortMapping says whether the NAT router is asked to forward the port; see [core.PortMapping].
@@ -57,50 +60,50 @@ const (
 	PortMappingAuto PortMapping = core.PortMappingAuto
 )
 
-// Route is an announced prefix; see [core.Route].
-type Route = core.Route
+// Route is an announced prefix; see [meshtypes.Route].
+type Route = meshtypes.Route
 
-// Import accepts routes or domains of other sites; see [core.Import].
-type Import = core.Import
+// Import accepts routes or domains of other sites; see [meshtypes.Import].
+type Import = meshtypes.Import
 
-// PrefixMap gives LANs other prefixes in the mesh; see [core.PrefixMap].
-type PrefixMap = core.PrefixMap
+// PrefixMap gives LANs other prefixes in the mesh; see [meshtypes.PrefixMap].
+type PrefixMap = meshtypes.PrefixMap
 
-// PrefixMapping is one entry of a PrefixMap; see [core.PrefixMapping].
-type PrefixMapping = core.PrefixMapping
+// PrefixMapping is one entry of a PrefixMap; see [meshtypes.PrefixMapping].
+type PrefixMapping = meshtypes.PrefixMapping
 
 // Routing is the exchange of routes with a routing daemon; see [core.Routing].
 type Routing = core.Routing
 
-// Names are the DNS names that a gateway publishes; see [core.Names].
-type Names = core.Names
+// Names are the DNS names that a gateway publishes; see [meshtypes.Names].
+type Names = meshtypes.Names
 
-// HostName is one of these names; see [core.HostName].
-type HostName = core.HostName
+// HostName is one of these names; see [meshtypes.HostName].
+type HostName = meshtypes.HostName
 
-// Shaping limits the rate at which a gateway sends; see [core.Shaping].
-type Shaping = core.Shaping
+// Shaping limits the rate at which a gateway sends; see [meshtypes.Shaping].
+type Shaping = meshtypes.Shaping
 
 // Relaying limits what a gateway relays; see [core.Relaying].
 type Relaying = core.Relaying
 
-// PathRule pins or forbids paths to peers; see [core.PathRule].
-type PathRule = core.PathRule
+// PathRule pins or forbids paths to peers; see [meshtypes.PathRule].
+type PathRule = meshtypes.PathRule
 
-// PathUse is the kind of path that a PathRule permits; see [core.PathUse].
-type PathUse = core.PathUse
+// PathUse is the kind of path that a PathRule permits; see [meshtypes.PathUse].
+type PathUse = meshtypes.PathUse
 
 // The kinds of paths.
 const (
-	PathUseAuto   PathUse = core.PathUseAuto
-	PathUseDirect PathUse = core.PathUseDirect
-	PathUseRelay  PathUse = core.PathUseRelay
+	PathUseAuto   PathUse = meshtypes.PathUseAuto
+	PathUseDirect PathUse = meshtypes.PathUseDirect
+	PathUseRelay  PathUse = meshtypes.PathUseRelay
 )
 
 // The state, and joining.
 
-// Store keeps the keys and the state of a gateway; see [core.Store].
-type Store = core.Store
+// Store keeps the keys and the state of a gateway; see [meshtypes.Store].
+type Store = meshtypes.Store
 
 // DirStore is a Store in a directory; see [core.DirStore].
 type DirStore = core.DirStore
@@ -108,48 +111,45 @@ type DirStore = core.DirStore
 // MemStore is a Store in memory; see [core.MemStore].
 type MemStore = core.MemStore
 
-// InitRequest describes the mesh that [Init] creates; see [core.InitRequest].
-type InitRequest = core.InitRequest
+// InitRequest describes the mesh that [Init] creates; see [meshtypes.InitRequest].
+type InitRequest = meshtypes.InitRequest
 
-// InitResult has the recovery secret of a new mesh; see [core.InitResult].
-type InitResult = core.InitResult
+// InitResult has the recovery secret of a new mesh; see [meshtypes.InitResult].
+type InitResult = meshtypes.InitResult
 
-// TicketRequest says whom a ticket admits; see [core.TicketRequest].
-type TicketRequest = core.TicketRequest
+// TicketRequest says whom a ticket admits; see [meshtypes.TicketRequest].
+type TicketRequest = meshtypes.TicketRequest
 
 // Ticket is a join token; see [core.Ticket].
 type Ticket = core.Ticket
 
-// JoinOptions say how [Join] reaches the mesh; see [core.JoinOptions].
-type JoinOptions = core.JoinOptions
+// JoinOptions say how [Join] reaches the mesh; see [meshtypes.JoinOptions].
+type JoinOptions = meshtypes.JoinOptions
 
-// JoinResult describes the gateway that has joined; see [core.JoinResult].
-type JoinResult = core.JoinResult
+// JoinResult describes the gateway that has joined; see [meshtypes.JoinResult].
+type JoinResult = meshtypes.JoinResult
 
-// FirstGateway is the first gateway of an organisation; see [core.FirstGateway].
-type FirstGateway = core.FirstGateway
+// FirstGateway is the first gateway of an organisation; see [meshtypes.FirstGateway].
+type FirstGateway = meshtypes.FirstGateway
 
-// Secret is text that prints as "[redacted]"; see [core.Secret].
-type Secret = core.Secret
+// Secret is text that prints as "[redacted]"; see [meshtypes.Secret].
+type Secret = meshtypes.Secret
 
-// GatewayID identifies a gateway; see [core.GatewayID].
-type GatewayID = core.GatewayID
+// GatewayID identifies a gateway; see [meshtypes.GatewayID].
+type GatewayID = meshtypes.GatewayID
 
-// MeshID identifies a mesh; see [core.MeshID].
-type MeshID = core.MeshID
+// MeshID identifies a mesh; see [meshtypes.MeshID].
+type MeshID = meshtypes.MeshID
 
 // Connections.
 
 // Resolver has the methods of net.Resolver that return addresses; see [core.Resolver].
 type Resolver = core.Resolver
 
-// Caller is the owner of a source address; see [core.Caller].
-type Caller = core.Caller
+// Caller is the owner of a source address; see [meshtypes.Caller].
+type Caller = meshtypes.Caller
 
 // The status and the events.
-
-// Status is a gateway's view of the mesh; see [core.Status].
-type Status = core.Status
 
 // MeshStatus names the mesh; see [core.MeshStatus].
 type MeshStatus = core.MeshStatus
@@ -157,24 +157,24 @@ type MeshStatus = core.MeshStatus
 // SelfStatus describes this gateway; see [core.SelfStatus].
 type SelfStatus = core.SelfStatus
 
-// Exclusion says why a gateway is no longer a member; see [core.Exclusion].
-type Exclusion = core.Exclusion
+// Exclusion says why a gateway is no longer a member; see [meshtypes.Exclusion].
+type Exclusion = meshtypes.Exclusion
 
 // The causes of an exclusion.
 const (
-	ExcludedRemoved  Exclusion = core.ExcludedRemoved
-	ExcludedReplaced Exclusion = core.ExcludedReplaced
+	ExcludedRemoved  Exclusion = meshtypes.ExcludedRemoved
+	ExcludedReplaced Exclusion = meshtypes.ExcludedReplaced
 )
 
-// NATKind is the kind of NAT in front of a gateway; see [core.NATKind].
-type NATKind = core.NATKind
+// NATKind is the kind of NAT in front of a gateway; see [meshtypes.NATKind].
+type NATKind = meshtypes.NATKind
 
 // The kinds of NAT.
 const (
-	NATNone      NATKind = core.NATNone
-	NATUnknown   NATKind = core.NATUnknown
-	NATCone      NATKind = core.NATCone
-	NATSymmetric NATKind = core.NATSymmetric
+	NATNone      NATKind = meshtypes.NATNone
+	NATUnknown   NATKind = meshtypes.NATUnknown
+	NATCone      NATKind = meshtypes.NATCone
+	NATSymmetric NATKind = meshtypes.NATSymmetric
 )
 
 // PortMappingStatus describes the port mapping on the NAT router; see [core.PortMappingStatus].
@@ -183,8 +183,8 @@ type PortMappingStatus = core.PortMappingStatus
 // RelayStatus is the traffic relayed between two peers; see [core.RelayStatus].
 type RelayStatus = core.RelayStatus
 
-// DNSServerStatus describes a DNS server of this site; see [core.DNSServerStatus].
-type DNSServerStatus = core.DNSServerStatus
+// DNSServerStatus describes a DNS server of this site; see [meshtypes.DNSServerStatus].
+type DNSServerStatus = meshtypes.DNSServerStatus
 
 // QueueStatus describes a send queue; see [core.QueueStatus].
 type QueueStatus = core.QueueStatus
@@ -230,51 +230,48 @@ type ConflictStatus = core.ConflictStatus
 // RefusedStatus names a route that is not installed; see [core.RefusedStatus].
 type RefusedStatus = core.RefusedStatus
 
-// UnreachableStatus names a prefix that this host rejects; see [core.UnreachableStatus].
-type UnreachableStatus = core.UnreachableStatus
+// UnreachableStatus names a prefix that this host rejects; see [meshtypes.UnreachableStatus].
+type UnreachableStatus = meshtypes.UnreachableStatus
 
 // LeafSiteStatus describes a site that has leaves; see [core.LeafSiteStatus].
 type LeafSiteStatus = core.LeafSiteStatus
 
-// Finding is a warning or a note, with its fix; see [core.Finding].
-type Finding = core.Finding
+// Event is one change of peers, routes or trust; see [meshtypes.Event].
+type Event = meshtypes.Event
 
-// Event is one change of peers, routes or trust; see [core.Event].
-type Event = core.Event
-
-// EventKind says what has happened; see [core.EventKind].
-type EventKind = core.EventKind
+// EventKind says what has happened; see [meshtypes.EventKind].
+type EventKind = meshtypes.EventKind
 
 // The kinds of events.
 const (
-	EventClient        EventKind = core.EventClient
-	EventClientRefused EventKind = core.EventClientRefused
-	EventPeerUp        EventKind = core.EventPeerUp
-	EventPeerDown      EventKind = core.EventPeerDown
-	EventPathChanged   EventKind = core.EventPathChanged
-	EventPeerRestart   EventKind = core.EventPeerRestart
-	EventRouteAdded    EventKind = core.EventRouteAdded
-	EventRouteRemoved  EventKind = core.EventRouteRemoved
-	EventRouteMoved    EventKind = core.EventRouteMoved
-	EventConflict      EventKind = core.EventConflict
-	EventRefused       EventKind = core.EventRefused
-	EventGranted       EventKind = core.EventGranted
-	EventRedeemed      EventKind = core.EventRedeemed
-	EventRemoved       EventKind = core.EventRemoved
-	EventDuplicate     EventKind = core.EventDuplicate
-	EventTicket        EventKind = core.EventTicket
-	EventCertified     EventKind = core.EventCertified
-	EventIssuer        EventKind = core.EventIssuer
-	EventRecovered     EventKind = core.EventRecovered
-	EventReplaced      EventKind = core.EventReplaced
-	EventPolicy        EventKind = core.EventPolicy
-	EventRotated       EventKind = core.EventRotated
-	EventAuthority     EventKind = core.EventAuthority
-	EventOrganisation  EventKind = core.EventOrganisation
-	EventPrefix        EventKind = core.EventPrefix
-	EventEphemeral     EventKind = core.EventEphemeral
-	EventAttached      EventKind = core.EventAttached
-	EventConfigured    EventKind = core.EventConfigured
+	EventPeerUp        EventKind = meshtypes.EventPeerUp
+	EventPeerDown      EventKind = meshtypes.EventPeerDown
+	EventPathChanged   EventKind = meshtypes.EventPathChanged
+	EventPeerRestart   EventKind = meshtypes.EventPeerRestart
+	EventRouteAdded    EventKind = meshtypes.EventRouteAdded
+	EventRouteRemoved  EventKind = meshtypes.EventRouteRemoved
+	EventRouteMoved    EventKind = meshtypes.EventRouteMoved
+	EventConflict      EventKind = meshtypes.EventConflict
+	EventRefused       EventKind = meshtypes.EventRefused
+	EventGranted       EventKind = meshtypes.EventGranted
+	EventRedeemed      EventKind = meshtypes.EventRedeemed
+	EventRemoved       EventKind = meshtypes.EventRemoved
+	EventDuplicate     EventKind = meshtypes.EventDuplicate
+	EventTicket        EventKind = meshtypes.EventTicket
+	EventCertified     EventKind = meshtypes.EventCertified
+	EventIssuer        EventKind = meshtypes.EventIssuer
+	EventRecovered     EventKind = meshtypes.EventRecovered
+	EventReplaced      EventKind = meshtypes.EventReplaced
+	EventPolicy        EventKind = meshtypes.EventPolicy
+	EventRotated       EventKind = meshtypes.EventRotated
+	EventAuthority     EventKind = meshtypes.EventAuthority
+	EventOrganisation  EventKind = meshtypes.EventOrganisation
+	EventPrefix        EventKind = meshtypes.EventPrefix
+	EventEphemeral     EventKind = meshtypes.EventEphemeral
+	EventAttached      EventKind = meshtypes.EventAttached
+	EventConfigured    EventKind = meshtypes.EventConfigured
+	EventClient        EventKind = meshtypes.EventClient
+	EventClientRefused EventKind = meshtypes.EventClientRefused
 )
 
 // Members and their grants.
@@ -282,99 +279,99 @@ const (
 // Issuer lists and revokes members, grants and tickets; see [core.Issuer].
 type Issuer = core.Issuer
 
-// Member is a certified gateway; see [core.Member].
-type Member = core.Member
+// Member is a certified gateway; see [meshtypes.Member].
+type Member = meshtypes.Member
 
-// Roles are what a certificate permits apart from prefixes; see [core.Roles].
-type Roles = core.Roles
+// Roles are what a certificate permits apart from prefixes; see [meshtypes.Roles].
+type Roles = meshtypes.Roles
 
-// TicketStatus is what an issuer keeps of a ticket; see [core.TicketStatus].
-type TicketStatus = core.TicketStatus
+// TicketStatus is what an issuer keeps of a ticket; see [meshtypes.TicketStatus].
+type TicketStatus = meshtypes.TicketStatus
 
-// Removal lists what a revocation covers; see [core.Removal].
-type Removal = core.Removal
+// Removal lists what a revocation covers; see [meshtypes.Removal].
+type Removal = meshtypes.Removal
 
-// WidenRequest names the prefixes and roles that a member gains or loses; see [core.WidenRequest].
-type WidenRequest = core.WidenRequest
+// WidenRequest names the prefixes and roles that a member gains or loses; see [meshtypes.WidenRequest].
+type WidenRequest = meshtypes.WidenRequest
 
-// Widened is a member's grant after a change; see [core.Widened].
-type Widened = core.Widened
+// Widened is a member's grant after a change; see [meshtypes.Widened].
+type Widened = meshtypes.Widened
 
 // The CAs.
 
 // Trust administers the CAs, the keys, the signed ACL and the audit log; see [core.Trust].
 type Trust = core.Trust
 
-// RootCA describes the root CA; see [core.RootCA].
-type RootCA = core.RootCA
+// RootCA describes the root CA; see [meshtypes.RootCA].
+type RootCA = meshtypes.RootCA
 
 // AuthorityKey is a private key of the root CA; see [core.AuthorityKey].
 type AuthorityKey = core.AuthorityKey
 
-// Organisation is a part of a mesh with its own issuers; see [core.Organisation].
-type Organisation = core.Organisation
+// Organisation is a part of a mesh with its own issuers; see [meshtypes.Organisation].
+type Organisation = meshtypes.Organisation
 
 // Paper is a signing request for the root CA; see [core.Paper].
 type Paper = core.Paper
 
-// PaperRequest says what the root CA is asked to sign; see [core.PaperRequest].
-type PaperRequest = core.PaperRequest
+// PaperRequest says what the root CA is asked to sign; see [meshtypes.PaperRequest].
+type PaperRequest = meshtypes.PaperRequest
 
-// RecoverRequest says how the root CA key is replaced; see [core.RecoverRequest].
-type RecoverRequest = core.RecoverRequest
+// RecoverRequest says how the root CA key is replaced; see [meshtypes.RecoverRequest].
+type RecoverRequest = meshtypes.RecoverRequest
 
-// Recovery is the plan or the result of that replacement; see [core.Recovery].
-type Recovery = core.Recovery
+// Recovery is the plan or the result of that replacement; see [meshtypes.Recovery].
+type Recovery = meshtypes.Recovery
 
 // The signed ACL and the organisation file.
 
-// Policy is the signed ACL, and how far gateways enforce it; see [core.Policy].
-type Policy = core.Policy
+// Policy is the signed ACL, and how far gateways enforce it; see [meshtypes.Policy].
+type Policy = meshtypes.Policy
 
-// Flow is the first packet of a connection; see [core.Flow].
-type Flow = core.Flow
+// Flow is the first packet of a connection; see [meshtypes.Flow].
+type Flow = meshtypes.Flow
 
-// Verdict is the decision of an ACL about a Flow; see [core.Verdict].
-type Verdict = core.Verdict
+// Verdict is the decision of an ACL about a Flow; see [meshtypes.Verdict].
+type Verdict = meshtypes.Verdict
 
-// RuleHits is the hit counter of a rule; see [core.RuleHits].
-type RuleHits = core.RuleHits
+// RuleHits is the hit counter of a rule; see [meshtypes.RuleHits].
+type RuleHits = meshtypes.RuleHits
 
-// Document is the access policy that an organisation signs; see [core.Document].
-type Document = core.Document
+// Document is the access policy that an organisation signs; see [meshtypes.Document].
+type Document = meshtypes.Document
 
-// Signer is an issuer that may sign a Document; see [core.Signer].
-type Signer = core.Signer
+// Signer is an issuer that may sign a Document; see [meshtypes.Signer].
+type Signer = meshtypes.Signer
 
-// DocumentOptions say how a Document is applied; see [core.DocumentOptions].
-type DocumentOptions = core.DocumentOptions
+// DocumentOptions say how a Document is planned; see [meshtypes.DocumentOptions].
+type DocumentOptions = meshtypes.DocumentOptions
 
-// DeclaredMember is a gateway or a pool in DocumentOptions; see [core.DeclaredMember].
-type DeclaredMember = core.DeclaredMember
+// DeclaredMember is a gateway or a pool in DocumentOptions; see [meshtypes.DeclaredMember].
+type DeclaredMember = meshtypes.DeclaredMember
 
-// DocumentPlan is what a Document would change; see [core.DocumentPlan].
-type DocumentPlan = core.DocumentPlan
+// DocumentPlan is what a Document would change; see [meshtypes.DocumentPlan].
+type DocumentPlan = meshtypes.DocumentPlan
 
-// ConnectionChange describes connections whose verdict changes; see [core.ConnectionChange].
-type ConnectionChange = core.ConnectionChange
+// ConnectionChange describes connections whose verdict changes; see [meshtypes.ConnectionChange].
+type ConnectionChange = meshtypes.ConnectionChange
 
-// OrganisationFile is a Document with the organisation's members; see [core.OrganisationFile].
-type OrganisationFile = core.OrganisationFile
+// OrganisationFile is a Document with the organisation's members; see [meshtypes.OrganisationFile].
+type OrganisationFile = meshtypes.OrganisationFile
 
-// DeclaredSite is a site in an OrganisationFile; see [core.DeclaredSite].
-type DeclaredSite = core.DeclaredSite
+// DeclaredSite is a site in an OrganisationFile; see [meshtypes.DeclaredSite].
+type DeclaredSite = meshtypes.DeclaredSite
 
-// DeclaredGateway is a permanent member of such a site; see [core.DeclaredGateway].
-type DeclaredGateway = core.DeclaredGateway
+// DeclaredGateway is a permanent member of such a site; see [meshtypes.DeclaredGateway].
+type DeclaredGateway = meshtypes.DeclaredGateway
 
-// DeclaredPool is a pool of such a site; see [core.DeclaredPool].
-type DeclaredPool = core.DeclaredPool
+// DeclaredPool is a pool of such a site; see [meshtypes.DeclaredPool].
+type DeclaredPool = meshtypes.DeclaredPool
 
-// FileOptions say how an OrganisationFile is applied; see [core.FileOptions].
-type FileOptions = core.FileOptions
+// FileOptions say how an OrganisationFile is applied; see [meshtypes.FileOptions].
+type FileOptions = meshtypes.FileOptions
 
-// FileSource says where a file was read; see [core.FileSource].
-type FileSource = core.FileSource
+// FileSource says where a file was read; see [meshtypes.FileSource].
+type FileSource = meshtypes.FileSource
 
 // FilePlan is what a file would change; see [core.FilePlan].
 type FilePlan = core.FilePlan
@@ -387,14 +384,14 @@ type AppliedFile = core.AppliedFile
 // TestBed adds latency and loss between sites; see [core.TestBed].
 type TestBed = core.TestBed
 
-// ImpairRequest sets, clears or lists impairments; see [core.ImpairRequest].
-type ImpairRequest = core.ImpairRequest
+// ImpairRequest sets, clears or lists impairments; see [meshtypes.ImpairRequest].
+type ImpairRequest = meshtypes.ImpairRequest
 
-// Impairment degrades the traffic to a site or a prefix; see [core.Impairment].
-type Impairment = core.Impairment
+// Impairment degrades the traffic to a site or a prefix; see [meshtypes.Impairment].
+type Impairment = meshtypes.Impairment
 
-// Impaired is the response of one gateway; see [core.Impaired].
-type Impaired = core.Impaired
+// Impaired is the response of one gateway; see [meshtypes.Impaired].
+type Impaired = meshtypes.Impaired
 
-// ImpairmentStatus is an impairment in effect; see [core.ImpairmentStatus].
-type ImpairmentStatus = core.ImpairmentStatus
+// ImpairmentStatus is an impairment in effect; see [meshtypes.ImpairmentStatus].
+type ImpairmentStatus = meshtypes.ImpairmentStatus

@@ -171,7 +171,7 @@ func (a *attacker) draft(sequence uint64) record.Record {
 		r.Endpoints = []netip.AddrPort{a.addr}
 	}
 	for _, g := range a.chain.Certificate.Grants {
-		r.Routes = append(r.Routes, record.Route{Prefix: g.Prefix})
+		r.Routes = append(r.Routes, core.Route{Prefix: g.Prefix})
 	}
 	return r
 }
@@ -496,10 +496,10 @@ func TestRecordOfAnotherIsNoIntroduction(t *testing.T) {
 	})
 }
 
-func routes(prefixes ...string) []record.Route {
-	var out []record.Route
+func routes(prefixes ...string) []core.Route {
+	var out []core.Route
 	for _, p := range prefixes {
-		out = append(out, record.Route{Prefix: netip.MustParsePrefix(p)})
+		out = append(out, core.Route{Prefix: netip.MustParsePrefix(p)})
 	}
 	return out
 }

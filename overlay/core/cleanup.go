@@ -24,7 +24,7 @@ func Cleanup(cfg Config) (err error) {
 	if err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(publicError(err), unlock()) }()
+	defer func() { err = errors.Join(err, unlock()) }()
 	self, err := state.Load(cfg.Store, cfg.Now)
 	if err != nil {
 		return err

@@ -16,41 +16,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/mtu"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/discovery"
-)
-
-// DeviceKind is the kind of network device through which a Mesh sends and receives packets.
-type DeviceKind string
-
-// The kinds of devices.
-const (
-	// DeviceTUN is a network interface of the host: needs Linux, root (or
-	// CAP_NET_ADMIN) and /dev/net/tun. For site gateways.
-	DeviceTUN DeviceKind = "tun"
-	// DeviceNetstack is a network stack inside the process: needs no
-	// privilege. DialContext, Listen and ListenPacket use it. For programs.
-	DeviceNetstack DeviceKind = "netstack"
-	// DeviceNone forwards no packets: the control plane alone, for
-	// simulations and observers.
-	DeviceNone DeviceKind = "none"
-)
-
-// Datapath is the WireGuard implementation behind a TUN device.
-type Datapath string
-
-// The data paths.
-const (
-	// DatapathAuto is DatapathKernel if the kernel has WireGuard and supports the configuration, and otherwise
-	// DatapathUserspace.
-	DatapathAuto Datapath = "auto"
-	// DatapathKernel is the kernel's WireGuard. It keeps forwarding if the process
-	// is killed, and the next process adopts the interface.
-	DatapathKernel Datapath = "kernel"
-	// DatapathUserspace is this project's own implementation, in this process. It has had no
-	// outside audit: see docs/security.md.
-	DatapathUserspace Datapath = "userspace"
-	// DatapathWireGuardGo is the reference implementation, wireguard-go, in this process. It is
-	// slower (docs/dev/benchmarks.md), and works with any device.
-	DatapathWireGuardGo Datapath = "wireguard-go"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/names"
 )
 
 // PortMapping says whether the NAT router in front of a gateway is asked to forward its port.
@@ -316,8 +282,9 @@ func (c Config) Validate() error {
 			invalid("seed %v: %w", e, err)
 		}
 	}
-	errs = append(errs, validateRoutes(c.Routes), validateAttachedPrefixes(c.AttachedPrefixes), c.Offload.check(), c.checkSettings(SettingsOf(c)))
-	errs = append(errs, c.Names.settings().Validate(), c.checkMap(), c.checkExit(), c.checkRouting(), c.checkTrustEphemeral())
+	errs = append(errs, validateRoutes(c.Routes), validateAttachedPrefixes(c.AttachedPrefixes), checkOffload(c.Offload))
+	errs = append(errs, c.checkSettings(SettingsOf(c)))
+	errs = append(errs, names.Validate(c.Names), c.checkMap(), c.checkExit(), c.checkRouting(), c.checkTrustEphemeral())
 	return errors.Join(errs...)
 }
 
@@ -341,6 +308,7 @@ func (c Config) withDefaults() Config {
 	if c.Datapath == "" {
 		c.Datapath = DatapathUserspace
 	}
+	c.Map = slices.Clone(c.Map) // the components keep it
 	if c.Interface == "" {
 		c.Interface = DefaultInterface
 	}

@@ -1,6 +1,6 @@
 package core
 
-// convert maps a slice between a public and an internal type. Nil stays nil, and empty stays empty.
+// convert applies f to each element. Nil stays nil, and empty stays empty.
 func convert[A, B any](list []A, f func(A) B) []B {
 	if list == nil {
 		return nil

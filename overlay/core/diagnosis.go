@@ -9,57 +9,23 @@ import (
 	"slices"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/diagnosis/diagnose"
-	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/names"
 )
-
-// Diagnosis is the result of Mesh.Diagnose or Mesh.Trace. JSON-stable.
-type Diagnosis struct {
-	Findings []Finding `json:"findings,omitempty"`
-	Skipped  []string  `json:"skipped,omitempty"` // what could not be checked, and why
-	MTU      int       `json:"mtu,omitempty"`     // with a finding of check mtu: the value of Config.MTU that works
-	Flow     Flow      `json:"flow,omitzero"`     // the flow that Trace has followed
-	Stages   []Stage   `json:"stages,omitempty"`  // the stages of Trace, up to the stage at which packets stop
-}
-
-// Stage is one step of a packet towards its destination. JSON-stable.
-type Stage struct {
-	// Name is route, forwarding, acl, path, far-gateway, far-lan, return or near-lan. For a destination at this site,
-	// the single stage lan replaces the four stages from acl to far-lan.
-	Name string `json:"name"`
-	// State is ok, failed or unknown.
-	State string `json:"state"`
-	Text  string `json:"text"`
-	// Machine is the gateway, or the address of the host in whose LAN the stage is; missing for path.
-	Machine string `json:"machine,omitempty"`
-}
 
 // Diagnose checks the host again, which updates Status.Findings. It returns the further findings that the status lacks,
 // because their checks send packets. Diagnose asks up to 32 peers for their clocks and paths, pings these peers with large
 // packets, and measures their loss. It also tests the return routes of the hosts in the LAN's neighbour cache.
 // It takes up to 10 s.
 func (m *Mesh) Diagnose(ctx context.Context) Diagnosis {
-	result := m.diagnose.Run(ctx)
-	return Diagnosis{Findings: result.Findings, Skipped: result.Skipped, MTU: result.MTU}
-}
-
-// Listener is a port on which the program of a gateway receives packets.
-type Listener struct {
-	Name   string         // names the listener for the operator
-	Addr   netip.AddrPort // without an address, the listener is on all addresses
-	TCP    bool           // false means UDP
-	Public bool           // the clients are in the underlay, and not in a LAN
+	return m.diagnose.Run(ctx)
 }
 
 // DiagnoseListeners returns the firewall rules of this host that close the ports of listeners. It needs DeviceTUN.
-//
-// Deprecated: Only meshd needs this method. It keeps working.
 func (m *Mesh) DiagnoseListeners(listeners []Listener) []Finding {
 	if !m.host.Managed() {
 		return nil
 	}
-	internal := convert(listeners, func(l Listener) diagnose.Listener { return diagnose.Listener(l) })
-	return m.diagnose.CheckListeners(internal)
+	return m.diagnose.CheckListeners(listeners)
 }
 
 // TraceRequest is the flow that Mesh.TraceFlow follows.
@@ -85,7 +51,7 @@ func (m *Mesh) Trace(ctx context.Context, host string, port uint16) (Diagnosis, 
 func (m *Mesh) TraceFlow(ctx context.Context, req TraceRequest) (Diagnosis, error) {
 	host := req.To
 	from := req.From.Unmap()
-	flow := peerapi.Flow{Protocol: "tcp", Port: req.Port}
+	flow := Flow{Protocol: "tcp", Port: req.Port}
 	switch {
 	case req.UDP && req.Port == 0:
 		return Diagnosis{}, fmt.Errorf("%w: UDP needs a port", ErrInvalidFlow)
@@ -130,11 +96,7 @@ func (m *Mesh) TraceFlow(ctx context.Context, req TraceRequest) (Diagnosis, erro
 	}
 	// The caller may name a host by its address in the LAN, which Config.Map translates to its address in the mesh.
 	flow.From, flow.To = m.cfg.Map.ToMesh(from), m.cfg.Map.ToMesh(to)
-	t := m.diagnose.Trace(ctx, flow)
-	return Diagnosis{
-		Findings: t.Findings, Skipped: t.Skipped, MTU: t.MTU, Flow: Flow(t.Flow),
-		Stages: convert(t.Stages, func(s diagnose.Stage) Stage { return Stage(s) }),
-	}, nil
+	return m.diagnose.Trace(ctx, flow), nil
 }
 
 // preferFamilyOf returns the first of addrs that has the address family of from. If from is not valid, or if no address
@@ -154,7 +116,7 @@ func isHostAddr(a netip.Addr) bool { return a.IsGlobalUnicast() && a.Zone() == "
 // kernel's network stack for a real TUN device, and otherwise DialContext.
 func (m *Mesh) ownNetwork() diagnose.Network {
 	if m.cfg.Device == DeviceTUN && m.hooks.Device == nil {
-		return diagnose.Mapped{Network: diagnose.Kernel{Dialer: new(net.Dialer)}, Map: m.cfg.Map.table()}
+		return diagnose.Mapped{Network: diagnose.Kernel{Dialer: new(net.Dialer)}, Map: m.cfg.Map}
 	}
 	return diagnose.Dialer(m.DialContext)
 }

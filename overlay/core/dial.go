@@ -216,7 +216,7 @@ func (m *Mesh) owners(host string) (netip.Addr, []*record.Record) {
 // isLocal reports whether addr is this gateway's overlay address, is unspecified, or lies in a prefix that this gateway announces.
 func (m *Mesh) isLocal(addr netip.Addr) bool {
 	return addr == m.self.Overlay || addr.IsUnspecified() ||
-		slices.ContainsFunc(m.publisher.Routes(), func(r record.Route) bool { return r.Prefix.Contains(addr) })
+		slices.ContainsFunc(m.publisher.Routes(), func(r Route) bool { return r.Prefix.Contains(addr) })
 }
 
 // isUp reports whether a gateway answers probes and is a peer of the WireGuard device.

@@ -3,12 +3,8 @@ package core
 import (
 	"errors"
 	"fmt"
-	"net/netip"
-	"strings"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/admission/ca"
 	"github.com/planetmesh/planetmesh/overlay/internal/admission/membership"
-	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/failover"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
@@ -59,59 +55,6 @@ func (m *Mesh) errIfClosed() error {
 	err := loop.Closed(m.stopped)
 	if err != nil && m.err != nil {
 		return fmt.Errorf("%w: %w", err, m.err)
-	}
-	return err
-}
-
-// GrantError says that a prefix lies outside what the gateway's certificate grants.
-type GrantError struct {
-	Prefix  netip.Prefix   // what was requested
-	Granted []netip.Prefix // what the certificate grants
-}
-
-// Error names the prefix and the grants.
-func (e *GrantError) Error() string { return (*state.GrantError)(e).Error() }
-
-// OverlapError says that a requested prefix overlaps one that another site holds.
-type OverlapError struct {
-	Prefix netip.Prefix // what was requested
-	Other  netip.Prefix // what it overlaps
-	Site   string       // the site that holds Other
-}
-
-// Error names both prefixes and the site.
-func (e *OverlapError) Error() string { return (*ca.OverlapError)(e).Error() }
-
-// SettingsError says that forwarding is off on this host and cannot be switched
-// on from here, as in most containers. It names the sysctls to set outside:
-//
-//	type SettingsError struct {
-//		Settings []string // as for sysctl(8): name=value
-//		Err      error    // why they cannot be set here
-//	}
-//
-//	func (e *SettingsError) Error() string // names all settings
-//	func (e *SettingsError) Unwrap() error // returns Err
-type SettingsError = hostnet.SettingsError
-
-// publicError replaces the internal forms of GrantError and OverlapError with the public types, so that errors.As finds
-// them. The text of the error stays the same.
-func publicError(err error) error {
-	switch e := err.(type) {
-	case *state.GrantError:
-		return (*GrantError)(e)
-	case *ca.OverlapError:
-		return (*OverlapError)(e)
-	case interface{ Unwrap() []error }: // the result of errors.Join
-		_, hasGrantError := errors.AsType[*state.GrantError](err)
-		_, hasOverlapError := errors.AsType[*ca.OverlapError](err)
-		if hasGrantError || hasOverlapError {
-			return errors.Join(convert(e.Unwrap(), publicError)...)
-		}
-	case interface{ Unwrap() error }: // an OverlapError may follow the name of a gateway
-		if overlap, ok := e.Unwrap().(*ca.OverlapError); ok {
-			return fmt.Errorf("%s%w", strings.TrimSuffix(err.Error(), overlap.Error()), (*OverlapError)(overlap))
-		}
 	}
 	return err
 }

@@ -617,7 +617,7 @@ func TestClosedOrganisationDeniesOthersFromItsFirstPacket(t *testing.T) {
 		if plan, err := w.meshes[0].Trust().PlanFile(t.Context(), f, core.FileOptions{}); err != nil || plan.Signs || plan.First || plan.NeedsConsent {
 			t.Errorf("the first export has the plan %+v, with error %v", plan, err)
 		}
-		if want := (core.Document{}).Closed(); !f.DefaultDeny || !reflect.DeepEqual(f.Imports, want.Imports) {
+		if want := core.CloseDocument(core.Document{}); !f.DefaultDeny || !reflect.DeepEqual(f.Imports, want.Imports) {
 			t.Errorf("the first document is %+v", f.Document)
 		}
 		member := w.letIn(0, "site1", "", "10.1.0.0/16")

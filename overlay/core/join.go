@@ -4,9 +4,6 @@ import (
 	"context"
 	"errors"
 	"io/fs"
-	"log/slog"
-	"net"
-	"net/netip"
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/admission/ca"
@@ -30,39 +27,6 @@ var (
 	ErrTicketRefused = enrol.ErrTicketRefused
 )
 
-// JoinOptions say how Join reaches the mesh. The zero value is usable.
-type JoinOptions struct {
-	// Port is the local UDP port; zero means a free one.
-	Port uint16
-	// ListenPacket opens the port; nil means a socket of the host, as in Config.
-	ListenPacket func(ctx context.Context, port uint16) (net.PacketConn, error)
-	// Logger receives the log; nil means that nothing is logged.
-	Logger *slog.Logger
-	// Now reads the wall clock; nil means time.Now.
-	Now func() time.Time
-	// First describes the first gateway of a new organisation. It is required with a ticket that creates an organisation
-	// (see TicketRequest.SitePrefix), and refused with other tickets.
-	First FirstGateway
-	// Seeds and SeedNames are tried beside the seeds of the ticket, and their addresses are stored with the ticket's seeds.
-	// Seeds, SeedNames and LookupHost are as in Config.
-	Seeds      []netip.AddrPort
-	SeedNames  []string
-	LookupHost func(ctx context.Context, host string) ([]netip.Addr, error)
-}
-
-// JoinResult describes the new gateway and its certificate.
-type JoinResult struct {
-	Mesh      string
-	MeshID    MeshID
-	Gateway   string
-	Site      string
-	GatewayID GatewayID
-	Prefixes  []netip.Prefix
-	NotAfter  time.Time
-	Ephemeral bool // see TicketRequest
-	Leaf      bool // see TicketRequest
-}
-
 // Join enrols a new gateway: it generates keys, has them certified with a ticket, and stores a gateway that Open can
 // start. Private keys never leave the store. It tries all seeds until one leads to an issuer of the ticket
 // or ctx ends. The TLS fallback of Join and of a Mesh follows HTTPS_PROXY and NO_PROXY. If HTTPS_PROXY is not valid,
@@ -79,26 +43,20 @@ func Join(ctx context.Context, store Store, ticket Ticket, opts JoinOptions) (Jo
 	if opts.Now == nil {
 		opts.Now = time.Now
 	}
-	r, err := enrol.Join(ctx, store, ticket.parsed, enrol.Options{
-		Port: opts.Port, ListenPacket: opts.ListenPacket, Logger: opts.Logger, Now: opts.Now, First: ca.FirstGateway(opts.First),
-		Seeds: opts.Seeds, SeedNames: opts.SeedNames, LookupHost: opts.LookupHost,
-	})
-	return JoinResult(r), err
+	return enrol.Join(ctx, store, ticket.parsed, opts)
 }
 
 // Joined describes the gateway in a store, and reports whether that gateway has joined with this ticket and is not known
 // to be revoked. Joined changes nothing and takes no lock, so the gateway may be running. Call Joined before Join to make
 // a join with any ticket repeatable.
 func Joined(store Store, ticket Ticket) (JoinResult, bool) {
-	r, ok := enrol.Joined(store, ticket.parsed, time.Now)
-	return JoinResult(r), ok
+	return enrol.Joined(store, ticket.parsed, time.Now)
 }
 
 // Existing describes the gateway in a store, however that gateway was made, and returns false for an empty store. The
 // gateway may be running. A store that cannot be read counts as empty.
 func Existing(store Store) (JoinResult, bool) {
-	r, ok := enrol.Existing(store)
-	return JoinResult(r), ok
+	return enrol.Existing(store)
 }
 
 // JoinKey returns the public key that Join will use with a store, for TicketRequest.For and PaperRequest.For.
@@ -126,6 +84,5 @@ func IdentityKey(store Store) (string, error) {
 // JoinSigned creates the first gateway of an organisation, without a ticket and without a network. p is a signing request
 // for the JoinKey of this store, and must have all signatures of the root CA.
 func JoinSigned(store Store, p *Paper, first FirstGateway) (JoinResult, error) {
-	r, err := enrol.JoinSigned(store, p.request, ca.FirstGateway(first))
-	return JoinResult(r), err
+	return enrol.JoinSigned(store, p.request, first)
 }

@@ -315,7 +315,7 @@ func (w *world) mustNotOpen(what string, cfg core.Config) error {
 	w.t.Helper()
 	goroutines := len(bubble())
 	// A TUN device would need root, and would be an interface of the host.
-	hooks := &simhook.Hooks{Device: func(wgdev.Config) (wgdev.Device, error) { return wgdev.Open(wgdev.Config{Kind: wgdev.None}) }}
+	hooks := &simhook.Hooks{Device: func(wgdev.Config) (wgdev.Device, error) { return wgdev.Open(wgdev.Config{Kind: core.DeviceNone}) }}
 	m, err := core.Open(simhook.NewContext(w.t.Context(), hooks), cfg)
 	if err == nil {
 		_ = m.Close()

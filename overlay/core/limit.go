@@ -8,13 +8,6 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
 )
 
-// Limit is the current use of one size limit.
-type Limit struct {
-	Name string // stable; docs/reference/metrics.md lists the names
-	Used int
-	Max  int
-}
-
 // Limits returns the use of the size limits that apply to this gateway. On an issuer, the result also has the limits
 // that stop new tickets.
 func (m *Mesh) Limits() []Limit {
@@ -22,21 +15,19 @@ func (m *Mesh) Limits() []Limit {
 	own := m.publisher.Own()
 	acl := m.db.Policies.Current()
 	out := []Limit{
-		{"gateways", m.registry.Running(chain.Delegation), record.MaxPerDelegation},
-		{"granted_prefixes", len(chain.Certificate.Prefixes()), trust.MaxGrants},
-		{"announced_prefixes", len(own.Routes), record.MaxRoutes},
-		{"endpoints", len(own.Endpoints), record.MaxEndpoints},
-		{"acl_rules", len(acl.Rules), policy.MaxRules},
-		{"acl_bytes", len(acl.Text), policy.MaxText},
-		{"lan_routes", len(m.LANRoutes()), router.MaxLANRoutes},
-		{"names", m.names.PublishedCount(), MaxNames},
-		{"leaves", m.leaves.Count(), record.MaxLeaves},
-		{"leaf_sessions", m.leaves.Sessions(), leaves.MaxSessions},
+		{Name: "gateways", Used: m.registry.Running(chain.Delegation), Max: record.MaxPerDelegation},
+		{Name: "granted_prefixes", Used: len(chain.Certificate.Prefixes()), Max: trust.MaxGrants},
+		{Name: "announced_prefixes", Used: len(own.Routes), Max: record.MaxRoutes},
+		{Name: "endpoints", Used: len(own.Endpoints), Max: record.MaxEndpoints},
+		{Name: "acl_rules", Used: len(acl.Rules), Max: policy.MaxRules},
+		{Name: "acl_bytes", Used: len(acl.Text), Max: policy.MaxText},
+		{Name: "lan_routes", Used: len(m.LANRoutes()), Max: router.MaxLANRoutes},
+		{Name: "names", Used: m.names.PublishedCount(), Max: MaxNames},
+		{Name: "leaves", Used: m.leaves.Count(), Max: record.MaxLeaves},
+		{Name: "leaf_sessions", Used: m.leaves.Sessions(), Max: leaves.MaxSessions},
 	}
 	if issuer := m.membership.Issuer(); issuer != nil {
-		for _, l := range issuer.Limits(m.self.Now()) {
-			out = append(out, Limit{l.Name, l.Used, l.Max})
-		}
+		out = append(out, issuer.Limits(m.self.Now())...)
 	}
 	return out
 }

@@ -9,27 +9,13 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
 )
 
-// PingResult is the result of one Ping.
-type PingResult struct {
-	Gateway string         `json:"gateway"`
-	Site    string         `json:"site"`
-	Path    netip.AddrPort `json:"path"`              // underlay address in use
-	Relayed bool           `json:"relayed,omitempty"` // through another gateway, which is at Path
-	PathRTT time.Duration  `json:"pathRttNanos"`      // of a probe on that path
-	RTT     time.Duration  `json:"rttNanos,omitempty"`
-	// Via says what RTT measured: "data" is an ICMP echo through the device and WireGuard,
-	// "probe" means that this host cannot send one and RTT is PathRTT.
-	Via string `json:"via"`
-}
-
 // Ping measures the round-trip time to a gateway: through the device and WireGuard if this host can send an ICMP
 // echo, else with a probe on the current path.
 //
 // Errors: ErrNoPath without a validated path, ErrUnknownGateway, ErrDenied, or the error of ctx. After a lost echo
 // request, Ping takes up to 2 s longer than ctx allows, to ask the gateway whether its ACL is the cause.
 func (m *Mesh) Ping(ctx context.Context, id GatewayID) (PingResult, error) {
-	result, err := m.measure.Ping(ctx, id)
-	return PingResult(result), err
+	return m.measure.Ping(ctx, id)
 }
 
 // CellState is the reachability of one destination from one gateway. The values are stable.

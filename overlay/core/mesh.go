@@ -125,20 +125,6 @@ type Mesh struct {
 	err          error              // why the mesh has ended; valid once stopped is closed
 }
 
-// GatewayID identifies a gateway within its mesh: a hash of its identity key. It is a comparable array of 16 bytes:
-//
-//	func (id GatewayID) String() string              // 32 hex digits
-//	func (id GatewayID) Short() string               // the first ten of them
-//	func (id GatewayID) IsZero() bool                // id names no gateway
-//	func (id GatewayID) Compare(other GatewayID) int // orders IDs by their bytes
-type GatewayID = trust.GatewayID
-
-// MeshID identifies a mesh: the hash of its genesis, the data with which Init created it. It is a comparable array of 32 bytes:
-//
-//	func (id MeshID) String() string // 64 hex digits
-//	func (id MeshID) Short() string  // the first ten of them
-type MeshID = trust.MeshID
-
 // Close stops the gateway, waits for its goroutines and restores the host.
 // Close may be called more than once; every call returns the same error.
 //

@@ -46,7 +46,7 @@ func Open(ctx context.Context, cfg Config) (*Mesh, error) {
 	m.unlock = unlock
 	if err := m.open(ctx); err != nil {
 		m.fds.Close()
-		return nil, errors.Join(publicError(err), unlock())
+		return nil, errors.Join(err, unlock())
 	}
 	m.start()
 	return m, nil
@@ -194,7 +194,7 @@ func (m *Mesh) load() (last lastRun, err error) {
 			m.report.WarnIf(check.Save, warning, err)
 		},
 	}
-	if err := announce.CheckGranted(m.self, recordRoutes(m.cfg.Routes)); err != nil {
+	if err := announce.CheckGranted(m.self, m.cfg.Routes); err != nil {
 		return last, err
 	}
 	last.sequence, err = m.self.OpenSequence()

@@ -14,8 +14,8 @@ import (
 // configured is passed on to openDevice.
 func (m *Mesh) openDatapath(ctx context.Context, configured <-chan struct{}, undo *rollback) (err error) {
 	m.datapath, err = router.ChooseDatapath(router.DatapathConfig{
-		Want:      router.DatapathKind(m.cfg.Datapath),
-		Device:    string(m.cfg.Device),
+		Want:      m.cfg.Datapath,
+		Device:    m.cfg.Device,
 		Interface: m.cfg.Interface,
 		MTU:       m.cfg.MTU,
 		Owner:     m.self.ID.String(),
@@ -40,7 +40,7 @@ func (m *Mesh) openDatapath(ctx context.Context, configured <-chan struct{}, und
 	// The interface must exist before the host is opened. Routes and rules refer to the interface by name, so only the
 	// process that owns the interface may change them. A userspace device creates its interface, so it opens before the host.
 	// For the kernel's WireGuard, ChooseDatapath has already created the interface, and the device opens after the host.
-	inKernel := m.datapath.Kind == router.DatapathKernel
+	inKernel := m.datapath.Kind == DatapathKernel
 	if !inKernel {
 		m.device, err = m.openDevice(configured)
 		if err != nil {
@@ -84,11 +84,11 @@ func (m *Mesh) openPort(ctx context.Context) (*link.Port, error) {
 		},
 		Port:         m.cfg.Port,
 		ListenPacket: m.cfg.ListenPacket,
-		Shared:       m.datapath.Kind == router.DatapathKernel,
+		Shared:       m.datapath.Kind == DatapathKernel,
 		TLS:          true,
-		Offload:      m.cfg.Offload.switches(),
+		Offload:      m.cfg.Offload,
 		DSCP:         m.cfg.CopyDSCP,
-		ECN:          m.cfg.Datapath != DatapathWireGuardGo && m.datapath.Kind != router.DatapathKernel,
+		ECN:          m.cfg.Datapath != DatapathWireGuardGo && m.datapath.Kind != DatapathKernel,
 		Egress:       m.egress,
 		FewSockets:   m.cfg.Device != DeviceTUN,
 		Files:        m.fds,
@@ -114,7 +114,7 @@ func (m *Mesh) openHost() (router.Host, error) {
 		Port:       m.port,
 		LANs:       m.lans,
 		Listener:   events{m},
-		Map:        m.cfg.Map.table(),
+		Map:        m.cfg.Map,
 		Distance:   m.cfg.Routing.Distance,
 		TUN:        m.cfg.Device == DeviceTUN,
 		Interface:  m.cfg.Interface,
@@ -131,7 +131,7 @@ func (m *Mesh) openHost() (router.Host, error) {
 // peers and the ACL are in place.
 func (m *Mesh) openDevice(configured <-chan struct{}) (wgdev.Device, error) {
 	cfg := wgdev.Config{
-		Kind:           wgdev.Kind(m.cfg.Device),
+		Kind:           m.cfg.Device,
 		MTU:            m.cfg.MTU,
 		Addresses:      []netip.Addr{m.self.Overlay},
 		SocketMemory:   m.cfg.SocketMemory,
@@ -139,7 +139,7 @@ func (m *Mesh) openDevice(configured <-chan struct{}) (wgdev.Device, error) {
 		Bind:           m.port.Bind(),
 		Egress:         m.egress,
 		ShortBuffers:   true,
-		Offload:        m.cfg.Offload.switches(),
+		Offload:        m.cfg.Offload,
 		PrivateKey:     m.self.Keys.WireGuard,
 		EndpointText:   m.port.EndpointText,
 		UseWireGuardGo: m.cfg.Datapath == DatapathWireGuardGo,
@@ -155,7 +155,7 @@ func (m *Mesh) openDevice(configured <-chan struct{}) (wgdev.Device, error) {
 	if m.hooks.Device != nil {
 		return m.hooks.Device(cfg)
 	}
-	if m.datapath.Kind == router.DatapathKernel {
+	if m.datapath.Kind == DatapathKernel {
 		return wgdev.OpenKernel(cfg, wgdev.KernelConfig{Owner: m.self.ID.String()})
 	}
 	return wgdev.Open(cfg)

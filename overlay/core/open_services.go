@@ -68,7 +68,7 @@ func (m *Mesh) buildDiscovery(e events) {
 		SeedNames:     m.cfg.SeedNames,
 		LookupHost:    m.cfg.LookupHost,
 		PortMapping:   m.cfg.PortMapping == PortMappingAuto,
-		Map:           m.cfg.Map.table(),
+		Map:           m.cfg.Map,
 		Virtual:       m.cfg.virtualUnderlay(),
 	})
 	m.uplinks = uplink.New(uplink.Config{
@@ -99,7 +99,7 @@ func (m *Mesh) buildAnnouncement(e events, last lastRun) {
 		Host:        m.host,
 		Port:        m.port,
 		Listener:    e,
-		Routes:      recordRoutes(m.cfg.Routes),
+		Routes:      slices.Clone(m.cfg.Routes),
 		Relay:       m.cfg.Relaying.limits(),
 		Preshares:   m.presharer() != nil,
 		Software:    m.cfg.Software,
@@ -216,7 +216,7 @@ func (m *Mesh) buildControlLoop(e events) {
 		Listener:             e,
 		MTU:                  m.cfg.MTU,
 		Adopted:              m.datapath.Adopted,
-		Accept:               engineImports(m.Settings().Imports),
+		Accept:               routeImports(m.Settings().Imports),
 		Strict:               m.cfg.Strict,
 		ResolverFiles:        reconcile.ResolverFiles,
 		Exports:              m.site.Exports,
@@ -224,7 +224,7 @@ func (m *Mesh) buildControlLoop(e events) {
 		Learn:                m.cfg.Routing.Learn,
 		Observer:             meter,
 		Redistribute:         m.cfg.Routing.Redistribute,
-		Map:                  m.cfg.Map.table(),
+		Map:                  m.cfg.Map,
 		AttachedPrefixes:     m.cfg.AttachedPrefixes,
 		SNAT:                 m.cfg.SNAT,
 		OfferExit:            m.cfg.OfferExit,
@@ -262,7 +262,7 @@ func (m *Mesh) buildConnSync() {
 		Peers:       m.peers,
 		API:         m.api,
 		Routes:      m.reconciler,
-		Map:         m.cfg.Map.table(),
+		Map:         m.cfg.Map,
 	}
 	if table, ok := router.ConntrackOf(m.host); ok {
 		cfg.Table = table
@@ -283,9 +283,9 @@ func (m *Mesh) buildDNS() {
 		Routes:       m.reconciler,
 		Host:         m.host,
 		ACL:          m.acl,
-		Map:          m.cfg.Map.table(),
-		Settings:     m.cfg.Names.settings(),
-		Accept:       domainImports(m.Settings().Imports),
+		Map:          m.cfg.Map,
+		Settings:     m.cfg.Names,
+		Accept:       m.Settings().Imports,
 		Strict:       m.cfg.Strict,
 		ResolverFile: m.cfg.resolverFile(),
 		OfferExit:    m.cfg.OfferExit,
@@ -318,7 +318,7 @@ func (m *Mesh) buildSessionServices() {
 		Port:     m.port,
 		Egress:   m.egress,
 		Queues:   wgdev.QueuesOf(m.device),
-	}, shaping.Setting(m.cfg.Shaping))
+	}, m.cfg.Shaping)
 	m.health = health.New(health.Config{
 		Report:      m.report,
 		Registry:    m.registry,
@@ -398,7 +398,7 @@ func (m *Mesh) buildDiagnosis(e events) {
 		Site:       m.site,
 		Device:     m.device,
 		Network:    m.ownNetwork(),
-		Map:        m.cfg.Map.table(),
+		Map:        m.cfg.Map,
 		Clock:      m.cfg.Now,
 		Started:    m.started,
 		Interface:  m.cfg.Interface,

@@ -60,7 +60,7 @@ func (m *Mesh) buildPeers(e events) (err error) {
 		Untranslated: e.untranslated,
 		Logger:       m.report.Log,
 	})
-	m.prober.SetRules(proberRules(m.cfg.Paths))
+	m.prober.SetRules(m.cfg.Paths)
 	m.port.OnUse(link.Users{Any: e.peerUsed, Long: m.prober.Measure})
 	m.peers, err = peers.OpenTable(m.registry, m.port, m.prober, e)
 	return err

@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/admission/ca"
-	"github.com/planetmesh/planetmesh/overlay/internal/admission/membership"
 )
 
 // MaxPaper is the maximum length of the text of a Paper in bytes: 48 KiB.
@@ -30,42 +29,30 @@ type Paper struct {
 	request ca.SigningRequest
 }
 
-func publicPaper(r ca.SigningRequest, err error) (*Paper, error) {
+func wrapPaper(r ca.SigningRequest, err error) (*Paper, error) {
 	if err != nil {
 		return nil, err
 	}
 	return &Paper{
-		Mesh: r.Root.Genesis.Name, MeshID: r.Root.ID(), Key: r.Key, Organisation: Organisation(r.Organisation), Until: r.Until,
-		Missing: r.Missing, Authorities: r.Authorities, Signers: r.Signers, Founder: Organisation(r.Founder), request: r,
+		Mesh: r.Root.Genesis.Name, MeshID: r.Root.ID(), Key: r.Key, Organisation: r.Organisation, Until: r.Until,
+		Missing: r.Missing, Authorities: r.Authorities, Signers: r.Signers, Founder: r.Founder, request: r,
 	}, nil
 }
 
 // ParsePaper reads the result of Text, even if it is quoted in a mail, and verifies its signatures.
-func ParsePaper(text string) (*Paper, error) { return publicPaper(ca.ParseSigningRequest(text)) }
+func ParsePaper(text string) (*Paper, error) { return wrapPaper(ca.ParseSigningRequest(text)) }
 
 // Text returns the signing request in PEM.
 func (p *Paper) Text() string { return p.request.Text() }
 
 // Sign returns a copy with the signature of a root CA key.
 func (p *Paper) Sign(authority AuthorityKey) (*Paper, error) {
-	return publicPaper(p.request.Sign(authority.text))
-}
-
-// PaperRequest says what the root CA is asked to sign. The zero value makes this gateway an issuer of its
-// organisation. JSON-stable.
-type PaperRequest struct {
-	// Organisation describes a new organisation. If it has no name, its Ranges are added to this gateway's organisation.
-	Organisation Organisation `json:"organisation,omitzero"`
-	// For is the JoinKey of the first machine of a new organisation.
-	For string `json:"for,omitempty"`
-	// Remove revokes the organisation of that name instead.
-	Remove bool `json:"remove,omitempty"`
+	return wrapPaper(p.request.Sign(authority.Secret))
 }
 
 // Request writes a signing request. Nothing changes until it is signed and installed.
 func (t *Trust) Request(req PaperRequest) (*Paper, error) {
-	proposal := membership.Proposal{Organisation: ca.Organisation(req.Organisation), For: req.For, Remove: req.Remove}
-	return publicPaper(t.m.membership.NewSigningRequest(proposal))
+	return wrapPaper(t.m.membership.NewSigningRequest(req))
 }
 
 // Install applies a completely signed request: this gateway becomes an issuer, or an organisation is revoked. The

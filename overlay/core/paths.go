@@ -4,34 +4,12 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"slices"
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/path"
-)
-
-// PathRule limits the paths to some peers to one kind, direct or relayed. Without a rule, the gateway probes all paths to
-// a peer and uses the best. A rule holds for both directions. A peer that has no permitted
-// path is unreachable. JSON-stable.
-type PathRule struct {
-	// To is the name of a gateway or a site, or "*" for all peers. The most specific rule applies.
-	// If the rule for "*" demands a relay, that rule does not apply to the paths to the relays themselves.
-	To string `json:"to"`
-	// Use is the kind of path; empty means PathUseAuto.
-	Use PathUse `json:"use"`
-	// Via names the only relay to use, with PathUseRelay; empty means any.
-	Via string `json:"via,omitempty"`
-}
-
-// PathUse is the kind of path that a PathRule permits.
-type PathUse string
-
-// The values of PathRule.Use.
-const (
-	PathUseAuto   PathUse = "auto"   // the best path of any kind
-	PathUseDirect PathUse = "direct" // never a relay or TLS
-	PathUseRelay  PathUse = "relay"  // always a relay
 )
 
 // PathReason says why the path to a peer was chosen; the values are stable.
@@ -58,19 +36,19 @@ type PathStatus struct {
 	Loss    float64        `json:"loss"` // of recent probes, over the round trip, 0…1
 }
 
-var pathUses = map[PathUse]path.Use{"": path.UseAuto, PathUseAuto: path.UseAuto, PathUseDirect: path.UseDirect, PathUseRelay: path.UseRelay}
+var pathUses = []PathUse{"", PathUseAuto, PathUseDirect, PathUseRelay}
 
 func validatePaths(rules []PathRule) error {
 	var errs []error
 	seen := make(map[string]bool, len(rules))
 	for _, r := range rules {
 		problem := ""
-		switch _, known := pathUses[r.Use]; {
+		switch {
 		case r.To == "":
 			problem = `want the name of a gateway or a site, or "*"`
 		case seen[r.To]:
 			problem = "want one rule for each name"
-		case !known:
+		case !slices.Contains(pathUses, r.Use):
 			problem = fmt.Sprintf("use %q: want auto, direct or relay", r.Use)
 		case r.Via != "" && r.Use != PathUseRelay:
 			problem = "via: want it only with use relay"
@@ -83,13 +61,6 @@ func validatePaths(rules []PathRule) error {
 		}
 	}
 	return errors.Join(errs...)
-}
-
-func proberRules(rules []PathRule) (out []path.Rule) {
-	for _, r := range rules {
-		out = append(out, path.Rule{To: r.To, Use: pathUses[r.Use], Via: r.Via})
-	}
-	return out
 }
 
 // traitsOf returns the properties that the prober needs from a peer's record.
@@ -115,7 +86,7 @@ var (
 func (m *Mesh) addPaths(s *PeerStatus, id GatewayID) {
 	p, _ := m.prober.Path(id)
 	switch {
-	case m.prober.RuleFor(id).Use != path.UseAuto:
+	case m.prober.RuleFor(id).Use != "":
 		s.PathReason = PathPinned
 	case !p.Alive: // no path works, so there is no choice to explain
 	case p.Avoided != path.NoDefect: // the prober has passed over the preferred path because of this defect

@@ -9,7 +9,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/peering/shaping"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 )
 
@@ -50,7 +49,7 @@ func (s Settings) clone() Settings {
 
 // checkSettings returns, joined, all errors of s on a gateway that has the device and the data path of c.
 func (c Config) checkSettings(s Settings) error {
-	errs := []error{checkImports(s.Imports), validatePaths(s.Paths), c.checkSNAT(s.SNAT), s.Shaping.check(c.Device, c.Datapath)}
+	errs := []error{checkImports(s.Imports), validatePaths(s.Paths), c.checkSNAT(s.SNAT), checkShaping(s.Shaping, c.Device, c.Datapath)}
 	if err := CheckACL(s.ACL); err != nil {
 		errs = append(errs, fmt.Errorf("acl: %w", err))
 	}
@@ -100,16 +99,16 @@ func (m *Mesh) reconfigure(ctx context.Context, edit func(*Settings), tunnels Tu
 	edit(&next)
 	next = next.clone()
 	running := m.cfg
-	running.Datapath = cmp.Or(Datapath(m.datapath.Kind), m.cfg.Datapath) // the configuration may say auto
+	running.Datapath = cmp.Or(m.datapath.Kind, m.cfg.Datapath) // the configuration may say auto
 	if err := cmp.Or(loop.Closed(m.stopped), running.checkSettings(next)); err != nil {
 		return err
 	}
 	if err := m.changeAccess(old, next, tunnels); err != nil {
 		return err
 	}
-	m.prober.SetRules(proberRules(next.Paths))
+	m.prober.SetRules(next.Paths)
 	m.reconciler.SetSNAT(next.SNAT)
-	m.shaping.Set(shaping.Setting(next.Shaping))
+	m.shaping.Set(next.Shaping)
 	m.wanemu.SetAllow(next.ImpairAllow)
 	m.report.Acknowledge(next.Acknowledged)
 	m.settings.Store(&next)
@@ -134,8 +133,8 @@ func (m *Mesh) changeAccess(old, next Settings, tunnels Tunnels) error {
 		refused = tunnels.Apply()
 	}
 	if refused == nil {
-		m.reconciler.SetImports(engineImports(next.Imports))
-		m.names.SetImports(domainImports(next.Imports))
+		m.reconciler.SetImports(routeImports(next.Imports))
+		m.names.SetImports(next.Imports)
 	} else {
 		rules = old.ACL
 	}

@@ -65,8 +65,6 @@ type Destinations struct {
 
 // Destinations returns the names and addresses that belong to the mesh. The result includes the members that are down.
 // On a leaf, it also includes the gateways with which the leaf has no session.
-//
-// Deprecated: Only meshd needs this method. It keeps working.
 func (m *Mesh) Destinations() Destinations {
 	want := m.reconciler.Desired()
 	d := Destinations{

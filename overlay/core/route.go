@@ -7,23 +7,13 @@ import (
 	"fmt"
 	"net/netip"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 )
 
-// Route is a prefix that this gateway announces.
-type Route struct {
-	// Prefix is what lies behind this gateway: IPv4 or IPv6, masked.
-	Prefix netip.Prefix `json:"prefix"`
-	// Priority orders gateways of one site that announce the same prefix:
-	// the lower value is preferred. Zero is the most preferred.
-	Priority uint16 `json:"priority,omitempty"`
-}
-
 // Routes returns the prefixes that this gateway announces.
 func (m *Mesh) Routes() []Route {
-	return convert(m.publisher.Routes(), func(r record.Route) Route { return Route(r) })
+	return m.publisher.Routes()
 }
 
 // SetRoutes replaces the announced prefixes. Other sites learn the change within seconds. Nothing changes if the routes
@@ -32,7 +22,7 @@ func (m *Mesh) SetRoutes(_ context.Context, routes []Route) error {
 	if err := cmp.Or(loop.Closed(m.stopped), validateRoutes(routes)); err != nil {
 		return err
 	}
-	return publicError(m.publisher.SetRoutes(recordRoutes(routes)))
+	return m.publisher.SetRoutes(routes)
 }
 
 // Carrier returns the name of the active gateway for a prefix that this gateway announces, and "" for other prefixes.
@@ -79,21 +69,6 @@ func validateRoutes(routes []Route) error {
 	return errors.Join(errs...)
 }
 
-func recordRoutes(routes []Route) []record.Route {
-	return convert(routes, func(r Route) record.Route { return record.Route(r) })
-}
-
-// LANRoute is a prefix of this site that lies behind a host of one of its LANs,
-// such as the pods of a Kubernetes node: packets for it go to that host.
-type LANRoute struct {
-	// Prefix is the destination, masked. Announcing it, or one that covers it,
-	// is up to SetRoutes: listing a prefix here does not announce it.
-	Prefix netip.Prefix `json:"prefix"`
-	// Via is the next hop: an address of the same family, outside of Prefix, in a
-	// network that this gateway is connected to.
-	Via netip.Addr `json:"via"`
-}
-
 // CheckLANRoutes returns, joined, every reason why this host cannot have the routes now. Examples are a next hop outside
 // the host's networks, and a prefix that the host has itself or routes elsewhere. CheckLANRoutes changes nothing.
 // It returns ErrUnsupported if there are routes and the device is not DeviceTUN, and ErrClosed.
@@ -101,7 +76,7 @@ func (m *Mesh) CheckLANRoutes(routes []LANRoute) error {
 	if err := loop.Closed(m.stopped); err != nil {
 		return err
 	}
-	return publicError(m.reconciler.CheckLANRoutes(hostRoutes(routes)))
+	return m.reconciler.CheckLANRoutes(routes)
 }
 
 // SetLANRoutes replaces the routes through hosts of the LANs. Nothing changes if a route is invalid, is given twice, or
@@ -115,14 +90,10 @@ func (m *Mesh) SetLANRoutes(routes []LANRoute) error {
 	if err := loop.Closed(m.stopped); err != nil {
 		return err
 	}
-	return publicError(m.reconciler.SetLANRoutes(hostRoutes(routes)))
+	return m.reconciler.SetLANRoutes(routes)
 }
 
 // LANRoutes returns the routes through hosts of the LANs.
 func (m *Mesh) LANRoutes() []LANRoute {
-	return convert(m.reconciler.LANRoutes(), func(r hostnet.LANRoute) LANRoute { return LANRoute(r) })
-}
-
-func hostRoutes(routes []LANRoute) []hostnet.LANRoute {
-	return convert(routes, func(r LANRoute) hostnet.LANRoute { return hostnet.LANRoute(r) })
+	return m.reconciler.LANRoutes()
 }

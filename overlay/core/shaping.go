@@ -11,39 +11,14 @@ import (
 	"github.com/planetmesh/planetmesh/planet"
 )
 
-// Shaping limits what a gateway sends into its tunnels. The queue then forms in the gateway, which keeps flows apart,
-// and not in the modem (docs/queueing.md). The zero value sets no limit. Shaping needs DatapathUserspace. Auto also
-// needs a device other than DeviceNone.
-type Shaping struct {
-	// Upload is the limit for all peers, relayed traffic and the users of Mesh.Shape together, in bits a second, with the
-	// headers of WireGuard, UDP, IP and Ethernet: MinUpload to MaxUpload. Zero means none.
-	Upload int64
-	// Auto finds a limit for each peer from the delay of its path. Upload must be zero.
-	Auto bool
-	// Minimum is the least limit that Auto sets for a peer, in the unit and range of Upload. Zero means 256 kbit/s.
-	// It must be zero without Auto.
-	Minimum int64
-}
-
 // Bounds of Shaping.Upload.
 const (
 	MinUpload int64 = 64_000
 	MaxUpload int64 = 1_000_000_000_000
 )
 
-// String is the value of shaping.upload in meshd.yaml: off, auto, or a rate such as 47mbit.
-func (s Shaping) String() string {
-	switch {
-	case s.Auto:
-		return "auto"
-	case s.Upload == 0:
-		return "off"
-	}
-	return planet.FormatRate(s.Upload)
-}
-
-// check returns an error if s is invalid, or if the device or the data path does not support s.
-func (s Shaping) check(device DeviceKind, datapath Datapath) error {
+// checkShaping returns an error if s is invalid, or if the device or the data path does not support s.
+func checkShaping(s Shaping, device DeviceKind, datapath Datapath) error {
 	switch {
 	case s == Shaping{}:
 		return nil
@@ -96,7 +71,7 @@ func queueStatus(s fq.Stats) *QueueStatus {
 // pass. It reports these only if shaping is on, or if they have dropped or marked a packet.
 func (m *Mesh) addQueues(s *Status) {
 	var state wgdev.QueueState
-	setting := Shaping(m.shaping.Setting())
+	setting := m.shaping.Setting()
 	if queues := wgdev.QueuesOf(m.device); queues != nil {
 		state = queues.State()
 	} else {

@@ -39,14 +39,6 @@ type RefusedStatus struct {
 	Filtered bool `json:"filtered,omitempty"`
 }
 
-// UnreachableStatus names a prefix of another site that has an unreachable route here, so that packets for the
-// prefix do not follow the default route.
-type UnreachableStatus struct {
-	Prefix netip.Prefix `json:"prefix"`
-	Site   string       `json:"site"`
-	Reason string       `json:"reason"`
-}
-
 // addRoutes fills in the routes, conflicts and refusals of the last applied state. The routes are this gateway's own
 // announcements, and the routes that it has chosen to other gateways.
 func (m *Mesh) addRoutes(s *Status) {
@@ -58,7 +50,7 @@ func (m *Mesh) addRoutes(s *Status) {
 			Gateway:    s.Self.Gateway,
 			Local:      true,
 			Why:        m.lans.Why(r.Prefix),
-			MappedFrom: m.cfg.Map.mappedFrom(r.Prefix),
+			MappedFrom: mappedFrom(m.cfg.Map, r.Prefix),
 		})
 	}
 	desired := m.reconciler.Desired()
@@ -78,9 +70,7 @@ func (m *Mesh) addRoutes(s *Status) {
 	}
 	slices.SortFunc(s.Routes, func(a, b RouteStatus) int { return a.Prefix.Compare(b.Prefix) })
 	s.Pools = slices.Clone(desired.Pools)
-	for _, u := range m.reconciler.Unreachable() {
-		s.Unreachable = append(s.Unreachable, UnreachableStatus(u))
-	}
+	s.Unreachable = append(s.Unreachable, m.reconciler.Unreachable()...)
 	for _, c := range desired.Conflicts {
 		s.Conflicts = append(s.Conflicts, ConflictStatus{
 			Prefix: c.Prefix,

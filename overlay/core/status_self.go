@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/chachapoly"
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/offload"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
-	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
 )
 
 // SelfStatus describes this gateway.
@@ -108,16 +108,6 @@ type SelfStatus struct {
 	Compatibility string `json:"compatibility,omitempty"`
 }
 
-// Exclusion says why a gateway is no longer a member; the values are stable. An excluded gateway announces
-// nothing, and needs a new ticket and an empty store to return.
-type Exclusion string
-
-// The causes of an exclusion.
-const (
-	ExcludedRemoved  Exclusion = "removed"  // its certificate was revoked, or it has left
-	ExcludedReplaced Exclusion = "replaced" // another machine runs with its name
-)
-
 // PortMappingStatus is the state of the port mapping on the NAT router in front of this gateway.
 type PortMappingStatus struct {
 	Router   netip.Addr     `json:"router,omitzero"`   // the default gateway
@@ -135,17 +125,6 @@ type RelayStatus struct {
 	Packets uint64    `json:"packets"`
 	Last    time.Time `json:"last"`
 }
-
-// NATKind is the kind of NAT in front of a gateway; the values are stable.
-type NATKind string
-
-// The kinds of NAT, as far as the addresses that peers report tell them apart.
-const (
-	NATNone      NATKind = "none"      // peers see the gateway's local address
-	NATUnknown   NATKind = "unknown"   // there is a NAT; it takes two peers to tell its kind
-	NATCone      NATKind = "cone"      // endpoint-independent mapping (RFC 4787): all peers see one address
-	NATSymmetric NATKind = "symmetric" // endpoint-dependent mapping: peers behind NATs need a relay
-)
 
 // Self returns Status().Self without Shaping and Queue, and without the cost of describing every peer and route.
 func (m *Mesh) Self() SelfStatus {
@@ -170,14 +149,14 @@ func (m *Mesh) Self() SelfStatus {
 		Issuer:        m.membership.Issuer() != nil,
 		Issuers:       peers.Names(m.registry.Issuers()),
 		Sequence:      own.Sequence,
-		NAT:           NATKind(m.discovery.NAT()),
+		NAT:           m.discovery.NAT(),
 		Drained:       m.lans.Drained(),
 		Ephemeral:     c.Ephemeral,
 		Address:       c.Address.Addr(),
 		CANotAfter:    chain.Delegation.NotAfter,
 		Map:           slices.Clone(m.cfg.Map),
 		Domains:       slices.Clone(c.Domains),
-		DNSServers:    m.DNS().servers(),
+		DNSServers:    m.names.Servers(),
 		Leaf:          c.Leaf,
 		Metered:       m.cfg.Metered,
 		Cipher:        string(m.cipher()),
@@ -189,13 +168,13 @@ func (m *Mesh) Self() SelfStatus {
 	s.Relays = m.publisher.Relays()
 	if m.cfg.Device == DeviceTUN {
 		s.Interface = m.device.Name()
-		s.Datapath = Datapath(m.datapath.Kind)
+		s.Datapath = m.datapath.Kind
 		s.DatapathWhy = m.datapath.Why
 	}
 	if m.cfg.ListenPacket == nil { // offloads concern only a socket of the host
-		s.OffloadsOff = m.cfg.Offload.switches().Resolve().Names()
+		s.OffloadsOff = offload.Resolve(m.cfg.Offload).Names()
 	}
-	s.Excluded = Exclusion(m.publisher.Exclusion())
+	s.Excluded = m.publisher.Exclusion()
 	if s.Excluded != "" { // an excluded gateway announces nothing
 		s.Routes = []Route{}
 	}
@@ -207,7 +186,7 @@ func (m *Mesh) Self() SelfStatus {
 // cipher returns the implementation of ChaCha20-Poly1305 in the device, or "" if the device is not in this process.
 func (m *Mesh) cipher() chachapoly.Implementation {
 	switch {
-	case m.cfg.Device == DeviceNone, m.datapath.Kind == router.DatapathKernel:
+	case m.cfg.Device == DeviceNone, m.datapath.Kind == DatapathKernel:
 		return ""
 	case m.cfg.Datapath == DatapathWireGuardGo:
 		return chachapoly.OfXCrypto()

@@ -4,12 +4,9 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"net/netip"
 	"os"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/wgdev"
-	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
-	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/announce"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/fdset"
@@ -45,12 +42,7 @@ type takeoverState struct {
 	KeepHost  bool                `json:"keep_host"`
 	Peers     []trust.ExchangeKey `json:"peers"` // the WireGuard keys of the peers that answered probes
 	Routes    []Route             `json:"routes"`
-	LAN       []takeoverRoute     `json:"lan"`
-}
-
-type takeoverRoute struct {
-	Prefix netip.Prefix `json:"prefix"`
-	Via    netip.Addr   `json:"via"`
+	LAN       []LANRoute          `json:"lan"`
 }
 
 const (
@@ -64,8 +56,8 @@ const (
 func (m *Mesh) saveTakeover() error {
 	s := takeoverState{
 		Version: takeoverVersion, Gateway: m.self.ID.String(), Interface: m.cfg.Interface, Datapath: m.cfg.Datapath, KeepHost: m.cfg.KeepHost,
-		Routes: convert(m.publisher.Configured(), func(r record.Route) Route { return Route(r) }),
-		LAN:    convert(m.reconciler.LANRoutes(), func(r hostnet.LANRoute) takeoverRoute { return takeoverRoute(r) }),
+		Routes: m.publisher.Configured(),
+		LAN:    m.reconciler.LANRoutes(),
 	}
 	for _, p := range m.reconciler.Desired().Peers {
 		if m.peers.Alive(p.ID) {
@@ -97,7 +89,7 @@ func (m *Mesh) loadTakeover() *takeoverState {
 		return nil
 	}
 	m.report.Log.Info("taking over from the previous process", "peers", len(s.Peers))
-	if validateRoutes(s.Routes) == nil && announce.CheckGranted(m.self, recordRoutes(s.Routes)) == nil {
+	if validateRoutes(s.Routes) == nil && announce.CheckGranted(m.self, s.Routes) == nil {
 		m.cfg.Routes = append([]Route{}, s.Routes...) // never nil, which would announce all grants
 	}
 	return s
@@ -131,8 +123,7 @@ func (s *takeoverState) check(cfg Config, id GatewayID) error {
 // resume gives the reconciler the peers and LAN routes of the previous process, so that its first pass removes no route.
 func (m *Mesh) resume(s *takeoverState) {
 	m.reconciler.Adopt(s.Peers)
-	routes := convert(s.LAN, func(r takeoverRoute) hostnet.LANRoute { return hostnet.LANRoute(r) })
-	if err := m.reconciler.SetLANRoutes(routes); err != nil {
+	if err := m.reconciler.SetLANRoutes(s.LAN); err != nil {
 		m.report.Log.Warn("lan routes of the previous process are not taken over", "err", err)
 	}
 }

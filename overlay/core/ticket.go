@@ -10,6 +10,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/overlay/internal/admission/ca"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // DefaultTicketTTL is the lifetime of a ticket whose request sets none.
@@ -20,44 +21,6 @@ const UnlimitedUses = -1
 
 // ErrTicketRequest says that a TicketRequest is invalid, or describes a ticket that cannot work.
 var ErrTicketRequest = ca.ErrTicketRequest
-
-// TicketRequest says what a ticket is for.
-type TicketRequest struct {
-	// Site is the site of the new gateway. Required.
-	Site string
-	// Gateway is the name of the new gateway. Empty means a free name: "gw-" and the site, then with "-2", "-3" and so on.
-	// If a gateway already has the name, the new gateway replaces it when the ticket is redeemed.
-	Gateway string
-	// Prefixes are what the gateway may announce, at most 64.
-	Prefixes []netip.Prefix
-	// TTL is how long the ticket can be redeemed; zero means DefaultTicketTTL.
-	TTL time.Duration
-	// Relay permits the gateway to forward packets between two others.
-	Relay bool
-	// For binds the ticket to one identity key, in base64; empty means the first gateway that presents it.
-	For string
-	// SitePrefix, if set, makes a ticket that creates a new organisation. Site is then the organisation's name, Prefixes are
-	// its address ranges, and its site names begin with SitePrefix. The gateway that joins with the ticket is the
-	// organisation's first issuer. The root CA key must stay on this gateway until that gateway has joined.
-	SitePrefix string
-
-	// Uses is how many gateways can join with the ticket in all, or UnlimitedUses; zero means one. A ticket with more than
-	// one use is reusable. Gateway is then the prefix of the members' names, by default the site: "ci" gives ci-1, ci-2 and so on.
-	Uses int
-	// Ephemeral makes gateways that are members only while they run. Their certificates last ten minutes. Peers drop such a
-	// member at once after Close, and within a quarter of an hour after a crash. Issuer.Cancel revokes all these members.
-	Ephemeral bool
-	// Pool, in place of Prefixes, grants each gateway one address of this prefix. The site must have no other
-	// kind of gateway.
-	Pool netip.Prefix
-	// Leaf makes ephemeral members that spend resources only on the peers that they use. A leaf keeps sessions with two
-	// gateways, and connects to other members on demand (docs/leaves.md). Leaf excludes Prefixes and Relay.
-	Leaf bool
-
-	// Exit and Domains are as in Roles. They need a ticket for one permanent gateway.
-	Exit    bool
-	Domains []string
-}
 
 // Ticket is a join token, for one use unless Uses says otherwise. Its text is all that a machine needs to join, so a
 // Ticket prints as "[redacted]" except through Text.
@@ -134,7 +97,7 @@ func ParseTicket(text string) (Ticket, error) {
 	if err != nil {
 		return Ticket{}, err
 	}
-	return Ticket{Secret: Secret{ca.Secret(text)}, parsed: t}, nil
+	return Ticket{Secret: meshtypes.NewSecret(text), parsed: t}, nil
 }
 
 // Ticket makes a ticket for a new gateway. As a rule, only this gateway redeems the ticket. The exception is a reusable
@@ -146,7 +109,7 @@ func ParseTicket(text string) (Ticket, error) {
 // Ticket returns ErrNotIssuer without an issuing key, ErrTicketRequest for a ticket that cannot work, and an *OverlapError
 // if another site holds one of the prefixes.
 func (m *Mesh) Ticket(req TicketRequest) (Ticket, error) {
-	return publicTicket(m.membership.NewTicket(ca.TicketRequest(req)))
+	return wrapTicket(m.membership.NewTicket(req))
 }
 
 // NewTicket makes a ticket from the state of a gateway that is not running; seeds are the endpoints that it will
@@ -162,12 +125,12 @@ func NewTicketWithNames(store Store, req TicketRequest, seeds []netip.AddrPort, 
 			return Ticket{}, fmt.Errorf("%w: the name %q %w", ErrTicketRequest, name, err)
 		}
 	}
-	return publicTicket(ca.NewTicketOffline(store, ca.TicketRequest(req), seeds, names...))
+	return wrapTicket(ca.NewTicketOffline(store, req, seeds, names...))
 }
 
-func publicTicket(t ca.Ticket, err error) (Ticket, error) {
+func wrapTicket(t ca.Ticket, err error) (Ticket, error) {
 	if err != nil {
-		return Ticket{}, publicError(err)
+		return Ticket{}, err
 	}
-	return Ticket{Secret{t.Text}, t.Parsed, new(convert(t.Existing, publicMember))}, nil
+	return Ticket{t.Text, t.Parsed, new(ca.WithoutKeys(t.Existing))}, nil
 }

@@ -36,7 +36,7 @@ func (m *Mesh) Trust() *Trust { return &m.trust }
 // Events returns the audit log from a time on: the trust decisions that this gateway made or heard of. It keeps the
 // last 300 of each kind, over restarts.
 func (t *Trust) Events(since time.Time) []Event {
-	return convert(t.m.report.AuditSince(since), publicEvent)
+	return t.m.report.AuditSince(since)
 }
 
 // Leave has another issuer revoke this gateway, and deletes this gateway's issuing key if it has one. To return, the
@@ -71,72 +71,27 @@ func (t *Trust) CheckRemoval(removed []Member) error {
 // ErrRotated.
 func (t *Trust) Rotate(ctx context.Context) error { return t.m.membership.Rotate(ctx) }
 
-// RootCA is what a gateway knows about the root CA. Nothing in it is secret. JSON-stable.
-type RootCA struct {
-	// KeyHere says that the state of this gateway has the root CA key. Gateways do not tell each other that.
-	KeyHere bool `json:"keyHere"`
-	// Parties is the number of keys of a multi-party root CA, which has no recovery secret; otherwise zero.
-	Parties int `json:"parties,omitempty"`
-	// PendingKey is the Paper.Key of this gateway's signing request, until that is installed.
-	PendingKey string `json:"pendingKey,omitempty"`
-	// Organisations are the organisations of the known gateways. The founder's is missing if it has no constraints.
-	Organisations []Organisation `json:"organisations,omitempty"`
-	// Revoked names the organisations of known gateways that were revoked as a whole.
-	Revoked []string `json:"revoked,omitempty"`
-}
-
 // RootCA describes the root CA. It reads the store.
 func (t *Trust) RootCA() RootCA {
-	r := t.m.membership.DescribeRootCA()
-	organisations := convert(r.Organisations, func(o ca.Organisation) Organisation { return Organisation(o) })
-	return RootCA{KeyHere: r.KeyHere, Parties: r.Parties, PendingKey: r.PendingKey, Organisations: organisations, Revoked: r.Revoked}
+	return t.m.membership.DescribeRootCA()
 }
 
 // Authority exports the root CA key, or returns ErrNoAuthority.
 func (t *Trust) Authority() (AuthorityKey, error) {
 	key, err := t.m.membership.ExportRootKey()
-	return AuthorityKey{Secret{key}}, err
+	return AuthorityKey{key}, err
 }
 
 // KeepAuthority imports the root CA key into the state if here is true, and otherwise deletes the key from the state.
 // The deletion needs the key too, so that an operator cannot delete the last copy.
 func (t *Trust) KeepAuthority(authority AuthorityKey, here bool) error {
-	return t.m.membership.SetRootKeyStored(authority.text, here)
+	return t.m.membership.SetRootKeyStored(authority.Secret, here)
 }
 
 // RemoveOrganisation revokes another organisation: its gateways, its issuing keys and its name. Errors:
 // ErrNoAuthority, and those of Request and Install.
 func (t *Trust) RemoveOrganisation(ctx context.Context, name string) error {
 	return t.m.membership.RevokeOrganisation(ctx, name)
-}
-
-// RecoverRequest says how the root CA key is replaced.
-type RecoverRequest struct {
-	// Secret is the current recovery secret: InitResult.Recovery, or Next of the previous recovery.
-	Secret Secret
-	// Without are gateways to revoke.
-	Without []string
-	// Stolen says that the old keys are compromised. Within ten seconds, gateways reject every certificate that those keys
-	// have signed or sign later. Members that have not renewed by then need new tickets. Without Stolen, such members renew
-	// when they return.
-	Stolen bool
-	// KeepIssuers gives the other issuers of this organisation new keys. The issuers of other organisations always get new keys.
-	KeepIssuers bool
-
-	// Next is the new recovery secret, which replaces Secret; see NewRecoverySecret. Store it before the call.
-	Next Secret
-	// Plan is the Recovery.Plan that the operator has reviewed. If it is empty, the call is a dry run and changes nothing.
-	Plan string
-}
-
-// Recovery is what Recover does, or would do. JSON-stable.
-type Recovery struct {
-	Members []Member `json:"members"` // the members that the new root CA certifies
-	Plan    string   `json:"plan"`    // the value for RecoverRequest.Plan
-	// Behind are the members that have not renewed their certificates. In a dry run, they are the members that are down.
-	Behind []string `json:"behind,omitempty"`
-	// Organisations are the organisations of Members, except the founder's.
-	Organisations []Organisation `json:"organisations,omitempty"`
 }
 
 // Recover replaces the root CA key. This gateway becomes the root CA and the only issuer of its organisation. The
@@ -148,11 +103,5 @@ type Recovery struct {
 // After any error but ErrRecoveryUnfinished nothing has changed. If the process is killed, the recovery has either
 // not begun or is finished at the next start, with all its revocations. Keep both secrets until a dry run accepts one.
 func (t *Trust) Recover(ctx context.Context, req RecoverRequest) (Recovery, error) {
-	r, err := t.m.membership.Recover(ctx, membership.RecoverRequest{
-		Secret: req.Secret.text, Next: req.Next.text, Without: req.Without, Stolen: req.Stolen, KeepIssuers: req.KeepIssuers, Plan: req.Plan,
-	})
-	return Recovery{
-		Members: convert(r.Members, publicMember), Plan: r.Plan, Behind: r.Behind,
-		Organisations: convert(r.Organisations, func(o ca.Organisation) Organisation { return Organisation(o) }),
-	}, err
+	return t.m.membership.Recover(ctx, req)
 }

@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
-	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
 )
 
 // UnreachableError says why a host of the mesh is unreachable. With errors.Is, it matches ErrNoPath if the host's gateway
@@ -166,7 +165,7 @@ func (m *Mesh) whyNotRouted(addr netip.Addr) string {
 // aclDenial returns an *UnreachableError if an ACL is known to deny TCP connections to an address of host, else nil.
 func (m *Mesh) aclDenial(ctx context.Context, host string, to netip.AddrPort) error {
 	from := m.sourceAddr(to.Addr().Is4())
-	v, denied := m.acl.Denial(ctx, peerapi.Flow{From: from, To: to.Addr(), Protocol: "tcp", Port: to.Port()})
+	v, denied := m.acl.Denial(ctx, Flow{From: from, To: to.Addr(), Protocol: "tcp", Port: to.Port()})
 	if !denied {
 		return nil
 	}

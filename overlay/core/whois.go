@@ -6,23 +6,7 @@ import (
 	"slices"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/engine"
-	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 )
-
-// Caller is the owner of a source address, according to its certificate.
-type Caller struct {
-	// Gateway is the name of the gateway that routes the address. If the site has several, it is the active gateway.
-	Gateway string
-	// Site is the site of that gateway.
-	Site string
-	// Organisation is the owner of that site. The founder's organisation has the name of the mesh.
-	Organisation string
-	// LAN is true for an address in a prefix that the gateway announces, and false for its overlay address.
-	LAN bool
-	// ID identifies that gateway. Unlike its name and its IPv4 address, it never passes to another member. It stays over
-	// restarts and renewals, and changes with a key rotation or a new join.
-	ID GatewayID
-}
 
 // WhoIs returns the owner of a source address. The owner is the gateway from which WireGuard accepts packets with that
 // address, or this gateway. A grant or an announcement alone does not count: the route must be installed here. WhoIs
@@ -54,7 +38,7 @@ func (m *Mesh) ownsAddr(addr netip.Addr) bool {
 		return true
 	}
 	name := m.self.Certificate().Gateway
-	announces := func(r record.Route) bool { return r.Prefix.Contains(addr) }
+	announces := func(r Route) bool { return r.Prefix.Contains(addr) }
 	lost := func(c engine.Conflict) bool { return c.Loser == name && c.Prefix.Contains(addr) }
 	return slices.ContainsFunc(m.publisher.Routes(), announces) && !slices.ContainsFunc(m.reconciler.Desired().Conflicts, lost)
 }

@@ -20,7 +20,6 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/path"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
-	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
 )
 
 // events is the listener of every component. A component calls the components below it directly. Every call to a
@@ -87,7 +86,7 @@ func (e events) GatewayRemoved(id GatewayID) {
 		// Ephemeral members are not reported, because one cancelled ticket may revoke hundreds of them.
 		if c := r.Chain.Certificate; !c.Ephemeral {
 			m.report.Log.Warn("gateway was removed from the mesh", "peer", c.Gateway, "site", c.Site)
-			m.report.Emit(telemetry.Event{Kind: telemetry.Removed, Gateway: c.Gateway, Site: c.Site, Text: "its certificate is revoked"})
+			m.report.Emit(Event{Kind: EventRemoved, Gateway: c.Gateway, Site: c.Site, Text: "its certificate is revoked"})
 		}
 		m.site.NotifyRevoked(r)
 	}

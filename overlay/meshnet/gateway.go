@@ -12,6 +12,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/overlay"
 	"github.com/planetmesh/planetmesh/overlay/meshnet/internal/rebind"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // Gateway is a program's membership in a mesh. Its methods are safe for concurrent use.
@@ -125,22 +126,9 @@ func (g *Gateway) Resolver() overlay.Resolver {
 // Addrs returns the addresses of this program: its IPv6 overlay address, then those that it was granted.
 func (g *Gateway) Addrs() []netip.Addr { return g.Mesh().Addrs() }
 
-// Caller is the owner of a remote address, according to its certificate.
-type Caller struct {
-	// Gateway is the name of the gateway that routes the address. If a site has several gateways, it is the active gateway.
-	Gateway string
-	// Site is the site of that gateway.
-	Site string
-	// Organisation is the owner of that site. The organisation that has created the mesh has the name of the mesh.
-	// Check Organisation together with Site or Gateway, because each organisation chooses its own names.
-	Organisation string
-	// LAN is true for an address in a prefix that the gateway announces, which may be any host behind it. It is
-	// false for the gateway's overlay address.
-	LAN bool
-	// ID identifies that gateway. Unlike its name and its IPv4 address, it never passes to another member. It stays over
-	// restarts and renewals, and changes with a key rotation or a new join.
-	ID overlay.GatewayID
-}
+// Caller is the owner of a remote address, according to its certificate. [meshtypes.Caller] has its fields: Gateway, Site,
+// Organisation, LAN and ID.
+type Caller = meshtypes.Caller
 
 // WhoIs returns the owner of a remote address, given as "ip:port" or "ip", such as [http.Request.RemoteAddr]. It takes
 // a table lookup and no network traffic, so call it for every request. The answer holds only for connections and
@@ -155,8 +143,7 @@ func (g *Gateway) WhoIs(remoteAddr string) (Caller, error) {
 			return Caller{}, fmt.Errorf("owner of %q: want ip:port or ip: %w", remoteAddr, overlay.ErrUnknownGateway)
 		}
 	}
-	caller, err := g.Mesh().WhoIs(addr)
-	return Caller(caller), err
+	return g.Mesh().WhoIs(addr)
 }
 
 // Mesh returns the underlying mesh, for everything that this package leaves out. An ephemeral member that has joined

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // joinTimeout bounds a join whose context has no deadline.
@@ -20,18 +21,9 @@ const joinTimeout = time.Minute
 // DefaultPort is the UDP port of meshd, and a good choice for Config.Port.
 const DefaultPort = 17946
 
-// Store keeps the state of a member in another place than a directory, such as a Kubernetes Secret. Names are short file
-// names. A Store must be safe for concurrent use.
-type Store interface {
-	// Load returns what Save has stored under name, or an error that matches fs.ErrNotExist or [ErrStateCorrupt].
-	Load(name string) ([]byte, error)
-	// Save stores b under name atomically, and returns when b survives a crash.
-	Save(name string, b []byte) error
-	// Delete removes name. A name that is not there is no error.
-	Delete(name string) error
-	// Lock makes the caller the only user until unlock, or returns [ErrStateInUse] at once.
-	Lock() (unlock func() error, err error)
-}
+// Store keeps the state of a member in another place than a directory, such as a Kubernetes Secret. [meshtypes.Store] has
+// the contract of its methods Load, Save, Delete and Lock.
+type Store = meshtypes.Store
 
 // Config says where a gateway keeps its state and how it joins.
 type Config struct {

@@ -271,6 +271,8 @@ func TestEachRuleRefusesAnImport(t *testing.T) {
 		{"overlay/meshnet/start.go", module + "/overlay", false},
 		{"overlay/meshnet/start.go", module + "/overlay/core", true},
 		{"overlay/mesh.go", module + "/overlay/core", false},
+		{"overlay/meshtypes/route.go", module + "/overlay/internal/model/record", true},
+		{"overlay/internal/model/record/record.go", module + "/overlay/meshtypes", false},
 		{"overlay/mesh.go", module + "/overlay/internal/model/engine", true},
 		{"overlay/meshnet/start.go", module + "/overlay/internal/support/state", true},
 		{"overlay/overlaytest/world.go", module + "/overlay", false},

@@ -58,7 +58,9 @@ var rules = []rule{
 	},
 	{
 		name:  "examples import only stable packages: users copy them out of the module",
-		scope: []string{"examples/..."}, tests: true, local: true, deny: []string{"internal/...", "lab/...", "testbed/...", "overlay/core"},
+		scope: []string{"examples/..."}, tests: true, local: true, deny: []string{
+			"internal/...", "lab/...", "testbed/...", "overlay/core", "overlay/meshtypes",
+		},
 	},
 	{
 		name:  "kubeinit uses package overlay for its types only",
@@ -71,11 +73,16 @@ var rules = []rule{
 	},
 	{
 		name:  "meshnet uses only the public API of overlay",
-		scope: []string{"overlay/meshnet/..."}, local: true, allow: []string{"overlay", "overlay/meshnet/..."},
+		scope: []string{"overlay/meshnet/..."}, local: true, allow: []string{"overlay", "overlay/meshtypes", "overlay/meshnet/..."},
 	},
 	{
 		name:  "package overlay only names what overlay/core implements",
-		scope: []string{"overlay"}, local: true, allow: []string{"overlay/core"},
+		scope: []string{"overlay"}, local: true, allow: []string{"overlay/core", "overlay/meshtypes"},
+	},
+	{
+		name:  "meshtypes lies below the layers, and imports only what checks and formats its values",
+		scope: []string{"overlay/meshtypes"}, local: true,
+		allow: []string{"overlay/internal/model/cidr", "overlay/internal/model/wire", "internal/diagnostics/inputerr", "planet"},
 	},
 	{
 		name:  "openvpn uses sockets, TUN interfaces and the cipher only, nothing of the mesh",
@@ -86,11 +93,11 @@ var rules = []rule{
 		},
 	},
 	{
-		name:  "udp and tunif import only offload, codel, nonblock and memlimit from this module",
+		name:  "udp and tunif import only offload, codel, nonblock, memlimit and meshtypes from this module",
 		scope: []string{"overlay/internal/datapath/udp", "overlay/internal/datapath/tunif", "overlay/internal/datapath/offload"}, local: true,
 		allow: []string{
 			"overlay/internal/datapath/offload", "overlay/internal/datapath/codel", "overlay/internal/datapath/nonblock",
-			"internal/system/memlimit",
+			"internal/system/memlimit", "overlay/meshtypes",
 		},
 	},
 	{

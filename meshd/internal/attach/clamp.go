@@ -22,10 +22,10 @@ const (
 	overheadFragment    = 4          // the header of the option fragment
 )
 
-// minClamp is the smallest valid overlay.Attachment.ClampMTU.
+// minClamp is the smallest valid core.Attachment.ClampMTU.
 const minClamp = 576
 
-// clampMTU returns overlay.Attachment.ClampMTU for an entry. That is the largest inner packet that fits into one outer
+// clampMTU returns core.Attachment.ClampMTU for an entry. That is the largest inner packet that fits into one outer
 // packet of outerMTU, or of a server's mssfix. It returns 0 if the MTU of the interface needs no clamping. That
 // includes a tunnel over TCP without mssfix, which has no outer packets to fit into.
 func clampMTU(o *conf.OpenVPN) int {

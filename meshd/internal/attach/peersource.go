@@ -5,7 +5,7 @@ import (
 	"slices"
 )
 
-// peerSources returns overlay.Attachment.PeerSources for one router. It maps each tunnel address that is outside the
+// peerSources returns core.Attachment.PeerSources for one router. It maps each tunnel address that is outside the
 // router's prefixes to the network address of the router's first subnet of that family. The router may send from that
 // address anyway, so the translation gives the router no further access.
 func peerSources(tunnel []netip.Addr, prefixes []netip.Prefix) map[netip.Addr]netip.Addr {

@@ -31,7 +31,7 @@ and bindings. The file has no secrets. Run it on an issuer.`,
 			return err
 		}
 		if closed {
-			file.Document = file.Closed() // denies other organisations by default, and limits the imports from them
+			file.Document = core.CloseDocument(file.Document) // denies other organisations by default, and limits the imports from them
 		}
 		fmt.Fprint(t.cmd.OutOrStdout(), orgfile.Format(file.OrganisationFile, file.Outside))
 		for _, note := range omissions(file.OrganisationFile, members.Members) {

@@ -90,7 +90,7 @@ If no daemon runs, it works on the state directory, and takes only the name of a
 		Example: "  meshd grants add gw-20 10.128.64.0/18\n  meshd grants add 20 --relay --domain corp.example",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			prefixes, _ := parsePrefixes(args[1:]) // Args has checked them
-			done, err := addGrants(cmd.Context(), &p, ctl.GrantRequest{Gateway: args[0], Prefixes: prefixes, Roles: roles})
+			done, err := addGrants(cmd.Context(), &p, core.WidenRequest{Gateway: args[0], Prefixes: prefixes, Roles: roles})
 			if errors.Is(err, core.ErrUnknownGateway) || isNotFound(err) {
 				err = cli.Hint(err, "meshd grants lists the members; a new gateway needs a ticket: meshd ticket --help")
 			} else {
@@ -137,7 +137,7 @@ func membersNamed(ctx context.Context, p *paths, name string) ([]string, error) 
 
 // addGrants extends the grant of each gateway that req.Gateway means, which may be a site.
 // After an error, it also returns the grants that it has extended so far.
-func addGrants(ctx context.Context, p *paths, req ctl.GrantRequest) (done []ctl.Grant, _ error) {
+func addGrants(ctx context.Context, p *paths, req core.WidenRequest) (done []ctl.Grant, _ error) {
 	names, err := membersNamed(ctx, p, req.Gateway)
 	if err != nil {
 		return nil, err
@@ -161,7 +161,7 @@ func isNotFound(err error) bool {
 
 // makeGrant extends the grant of one gateway through the daemon. If no daemon uses the state directory, makeGrant
 // changes that directory itself.
-func makeGrant(ctx context.Context, p *paths, req ctl.GrantRequest) (ctl.Grant, error) {
+func makeGrant(ctx context.Context, p *paths, req core.WidenRequest) (ctl.Grant, error) {
 	client, err := p.daemon(ctx)
 	if err != nil {
 		return ctl.Grant{}, err
@@ -173,7 +173,7 @@ func makeGrant(ctx context.Context, p *paths, req ctl.GrantRequest) (ctl.Grant, 
 	if err != nil {
 		return ctl.Grant{}, err
 	}
-	w, err := core.WidenGrant(core.OpenDir(c.State), req.Overlay())
+	w, err := core.WidenGrant(core.OpenDir(c.State), req)
 	if errors.Is(err, core.ErrStateInUse) {
 		return ctl.Grant{}, cli.Hint(err, "give the run directory of the daemon that uses this state: --run DIR")
 	}

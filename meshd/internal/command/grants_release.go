@@ -73,14 +73,14 @@ func checkRelease(t *target, args []string, roles core.Roles) (change, error) {
 // granted maps the name of each gateway to its present prefixes.
 func planRelease(
 	granted map[string][]netip.Prefix, prefixes []netip.Prefix, roles core.Roles,
-) (requests []ctl.GrantRequest, effects []string) {
+) (requests []core.WidenRequest, effects []string) {
 	releasesRoles := roles.String() != ""
 	for _, name := range slices.Sorted(maps.Keys(granted)) {
 		lost := slices.DeleteFunc(slices.Clone(prefixes), func(p netip.Prefix) bool { return !slices.Contains(granted[name], p) })
 		if !releasesRoles && len(lost) == 0 {
 			continue
 		}
-		requests = append(requests, ctl.GrantRequest{Gateway: name, Prefixes: lost, Roles: roles})
+		requests = append(requests, core.WidenRequest{Gateway: name, Prefixes: lost, Roles: roles})
 		// The roles are released even if the gateway's certificate lacks them. The issuer may have recorded a role that the
 		// gateway has not received yet.
 		if releasesRoles {

@@ -52,7 +52,7 @@ func replace(t *target, name string) error {
 		return err
 	}
 	m := machines[len(machines)-1]
-	req := ctl.TicketRequest{Site: m.Site, Gateway: name, Prefixes: m.Prefixes, Relay: m.Relay, Exit: m.Exit, Domains: m.Domains}
+	req := core.TicketRequest{Site: m.Site, Gateway: name, Prefixes: m.Prefixes, Relay: m.Relay, Exit: m.Exit, Domains: m.Domains}
 	ticket, notes, err := createSoleTicket(t.cmd.Context(), t.client, req)
 	if err != nil {
 		return err
@@ -63,7 +63,7 @@ func replace(t *target, name string) error {
 
 // createSoleTicket makes a ticket, and cancels this issuer's other open tickets for the same gateway.
 // notes has a line for each of those tickets, which says whether it was cancelled.
-func createSoleTicket(ctx context.Context, client *ctl.Client, req ctl.TicketRequest) (ticket ctl.Ticket, notes []string, _ error) {
+func createSoleTicket(ctx context.Context, client *ctl.Client, req core.TicketRequest) (ticket ctl.Ticket, notes []string, _ error) {
 	// The earlier tickets are listed first and cancelled last, so that a refused request changes nothing.
 	earlier, err := ctl.ListTickets.Do(ctx, client, ctl.None{})
 	if err == nil {

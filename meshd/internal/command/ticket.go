@@ -25,7 +25,7 @@ import (
 func newTicket() *cobra.Command {
 	var (
 		p                   paths
-		req                 ctl.TicketRequest
+		req                 core.TicketRequest
 		prefixes, endpoints []string
 		ifMissing           bool
 	)
@@ -139,7 +139,7 @@ To grant a member more prefixes, use meshd grants add.
 
 // makeTicket gets a ticket from the daemon. If no daemon uses the state directory, makeTicket issues the ticket from that
 // directory. seeds are the addresses of --endpoint, which only the second case accepts.
-func makeTicket(ctx context.Context, p *paths, req ctl.TicketRequest, seeds []netip.AddrPort) (ctl.Ticket, error) {
+func makeTicket(ctx context.Context, p *paths, req core.TicketRequest, seeds []netip.AddrPort) (ctl.Ticket, error) {
 	client, err := p.daemon(ctx)
 	if err != nil {
 		return ctl.Ticket{}, err
@@ -166,7 +166,7 @@ func makeTicket(ctx context.Context, p *paths, req ctl.TicketRequest, seeds []ne
 
 // offlineTicket makes a ticket from the state directory. The new gateway will reach this issuer at seeds, or at the
 // configured endpoints if seeds is empty.
-func offlineTicket(ctx context.Context, c *conf.Config, req ctl.TicketRequest, seeds []netip.AddrPort) (ctl.Ticket, error) {
+func offlineTicket(ctx context.Context, c *conf.Config, req core.TicketRequest, seeds []netip.AddrPort) (ctl.Ticket, error) {
 	if len(seeds) == 0 {
 		found, err := lookUp(ctx, c.EndpointNames)
 		if err != nil {
@@ -180,7 +180,7 @@ func offlineTicket(ctx context.Context, c *conf.Config, req ctl.TicketRequest, s
 			"start it (meshd run), or give the address at which it will be reachable: --endpoint ADDRESS:PORT",
 		)
 	}
-	t, err := core.NewTicketWithNames(core.OpenDir(c.State), req.Overlay(), seeds, c.EndpointNames)
+	t, err := core.NewTicketWithNames(core.OpenDir(c.State), req, seeds, c.EndpointNames)
 	if errors.Is(err, core.ErrStateInUse) {
 		return ctl.Ticket{}, cli.Hint(err, "give the run directory of the daemon that uses this state: --run DIR")
 	}

@@ -15,7 +15,7 @@ import (
 
 // ticketIfMissing is meshd ticket --if-missing. It makes a ticket unless the gateway is a member, and cancels the gateway's
 // earlier tickets. Repeated runs therefore leave at most one open ticket.
-func ticketIfMissing(cmd *cobra.Command, p *paths, req ctl.TicketRequest) error {
+func ticketIfMissing(cmd *cobra.Command, p *paths, req core.TicketRequest) error {
 	client := p.client()
 	all, err := ctl.ListGrants.Do(cmd.Context(), client, ctl.None{})
 	if err != nil {

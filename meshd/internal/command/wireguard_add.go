@@ -58,7 +58,7 @@ func (w *wireguardCommand) addPeer(cmd *cobra.Command, name string) error {
 		return err
 	}
 	fmt.Fprintf(cmd.ErrOrStderr(), "added %s with the address %v to %s\n", name, address.Addr(), file)
-	for _, rule := range policy.RulesFor(nil, []netip.Prefix{address}) {
+	for _, rule := range core.RulesFor(policy, nil, []netip.Prefix{address}) {
 		fmt.Fprintln(cmd.ErrOrStderr(), "warning: the policy has a rule for that address:", rule)
 	}
 	return nil
@@ -139,7 +139,7 @@ func (w *wireguardCommand) peerAddress(ctx context.Context, c *conf.Config, poli
 	isFree := func(p netip.Prefix) bool {
 		isGranted := slices.ContainsFunc(status.Self.Granted, p.Overlaps)
 		isTaken := slices.ContainsFunc(taken, p.Overlaps)
-		return isGranted && !isTaken && policy.RulesFor(nil, []netip.Prefix{p}) == nil
+		return isGranted && !isTaken && core.RulesFor(policy, nil, []netip.Prefix{p}) == nil
 	}
 	// Search upwards from each phone within its /24 or /120, and leave out the last address of that subnet.
 	const hostBits = 8

@@ -95,18 +95,6 @@ type RouteSet struct {
 	Changed *bool `json:"changed,omitempty"`
 }
 
-// GrantRequest names the prefixes and roles that AddGrant adds to a member's grant, or that ReleaseGrant withdraws.
-// See core.WidenRequest.
-type GrantRequest struct {
-	Gateway  string         `json:"gateway"`
-	Site     string         `json:"site,omitempty"`
-	Prefixes []netip.Prefix `json:"prefixes"`
-	Roles    core.Roles     `json:"roles,omitzero"`
-}
-
-// Overlay converts r to the request of package overlay.
-func (r GrantRequest) Overlay() core.WidenRequest { return core.WidenRequest(r) }
-
 // Grant is what a member may announce after a GrantRequest; see core.Widened.
 type Grant struct {
 	Version  int            `json:"version"`
@@ -176,31 +164,6 @@ type Probe struct {
 	core.PingResult
 	Error  string `json:"error,omitempty"`
 	Denied bool   `json:"denied,omitempty"` // the cause is the ACL of the destination
-}
-
-// TicketRequest asks for a ticket; see core.TicketRequest.
-type TicketRequest struct {
-	Site     string         `json:"site"`
-	Gateway  string         `json:"gateway,omitempty"`
-	Prefixes []netip.Prefix `json:"prefixes"`
-	TTL      time.Duration  `json:"ttlNanos,omitempty"` // 0 means the default of overlay
-	Relay    bool           `json:"relay,omitempty"`
-	For      string         `json:"for,omitempty"` // the only identity key that may redeem the ticket; empty means any
-
-	SitePrefix string `json:"sitePrefix,omitempty"` // if set, Site names a new organisation, whose site names begin with this text
-
-	Uses      int          `json:"uses,omitempty"` // how many gateways can join; 0 means one
-	Ephemeral bool         `json:"ephemeral,omitempty"`
-	Pool      netip.Prefix `json:"pool,omitzero"`  // in place of Prefixes: each gateway gets one address of this prefix
-	Leaf      bool         `json:"leaf,omitempty"` // ephemeral members that connect to other members only on demand
-
-	Exit    bool     `json:"exit,omitempty"` // the gateway may forward the internet traffic of other sites
-	Domains []string `json:"domains,omitempty"`
-}
-
-// Overlay converts r to the request of package overlay.
-func (r TicketRequest) Overlay() core.TicketRequest {
-	return core.TicketRequest(r)
 }
 
 // Ticket is the text of a ticket, which is a secret, and the values that the text contains.

@@ -139,7 +139,9 @@ func contract(t *testing.T, m Mesh) {
 	expectError(t, err, http.StatusNotFound, core.ErrUnknownGateway.Error())
 
 	before := time.Now()
-	ticket, err := CreateTicket.Do(ctx, client, TicketRequest{Site: "20", Prefixes: []netip.Prefix{netip.MustParsePrefix("192.168.20.0/24")}, TTL: time.Hour})
+	ticket, err := CreateTicket.Do(ctx, client, core.TicketRequest{
+		Site: "20", Prefixes: []netip.Prefix{netip.MustParsePrefix("192.168.20.0/24")}, TTL: time.Hour,
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -150,9 +152,9 @@ func contract(t *testing.T, m Mesh) {
 	if life := ticket.Expiry.Sub(before); life < 55*time.Minute || life > 65*time.Minute {
 		t.Errorf("ticket lives %v, want the hour that was asked for", life)
 	}
-	_, err = CreateTicket.Do(ctx, client, TicketRequest{Site: "30", Prefixes: []netip.Prefix{netip.MustParsePrefix("192.168.20.128/25")}})
+	_, err = CreateTicket.Do(ctx, client, core.TicketRequest{Site: "30", Prefixes: []netip.Prefix{netip.MustParsePrefix("192.168.20.128/25")}})
 	expectError(t, err, http.StatusConflict, "192.168.20.0/24")
-	_, err = AddGrant.Do(ctx, client, GrantRequest{Gateway: "gw-77", Prefixes: []netip.Prefix{netip.MustParsePrefix("10.128.0.0/18")}})
+	_, err = AddGrant.Do(ctx, client, core.WidenRequest{Gateway: "gw-77", Prefixes: []netip.Prefix{netip.MustParsePrefix("10.128.0.0/18")}})
 	expectError(t, err, http.StatusNotFound, core.ErrUnknownGateway.Error())
 
 	events, err := client.send(ctx, http.MethodGet, "/v1/events", nil)
@@ -262,14 +264,15 @@ func TestRouteSetsAreKept(t *testing.T) {
 func TestGrantsTellWhatIsPending(t *testing.T) {
 	client, _, _ := serve(t, newFakeMesh(t))
 	more := []netip.Prefix{netip.MustParsePrefix("10.128.0.0/18")}
-	got, err := AddGrant.Do(t.Context(), client, GrantRequest{Gateway: "gw-20", Prefixes: more})
+	got, err := AddGrant.Do(t.Context(), client, core.WidenRequest{Gateway: "gw-20", Prefixes: more})
 	if err != nil || got.Version != Version || got.Site != "20" || !slices.Equal(got.Added, more) || got.Pending != "" {
 		t.Errorf("grant %+v, %v", got, err)
 	}
-	if got, err = AddGrant.Do(t.Context(), client, GrantRequest{Gateway: "gw-30", Prefixes: more}); err != nil || got.Pending != core.ErrNoPath.Error() {
+	if got, err = AddGrant.Do(t.Context(), client, core.WidenRequest{Gateway: "gw-30", Prefixes: more}); err != nil ||
+		got.Pending != core.ErrNoPath.Error() {
 		t.Errorf("grant of a member that is away: %+v, %v", got, err)
 	}
-	_, err = AddGrant.Do(t.Context(), client, GrantRequest{Gateway: "gw-20", Site: "30", Prefixes: more})
+	_, err = AddGrant.Do(t.Context(), client, core.WidenRequest{Gateway: "gw-20", Site: "30", Prefixes: more})
 	expectError(t, err, http.StatusConflict, "which site 30 holds")
 }
 

@@ -58,25 +58,25 @@ func (s *Server) removeMember(_ context.Context, name Name) (Listing, error) {
 	return s.listing(func(i *core.Issuer) (core.Removal, error) { return i.Remove(string(name)) })
 }
 
-func (s *Server) releaseGrant(ctx context.Context, req GrantRequest) (Grant, error) {
+func (s *Server) releaseGrant(ctx context.Context, req core.WidenRequest) (Grant, error) {
 	issuer, err := s.Issuer()
 	if err != nil {
 		return Grant{}, err
 	}
-	w, err := issuer.Withdraw(ctx, req.Overlay())
+	w, err := issuer.Withdraw(ctx, req)
 	return GrantOf(w), err
 }
 
-func (s *Server) ticket(_ context.Context, req TicketRequest) (Ticket, error) {
-	t, err := s.Mesh.Ticket(req.Overlay())
+func (s *Server) ticket(_ context.Context, req core.TicketRequest) (Ticket, error) {
+	t, err := s.Mesh.Ticket(req)
 	if err != nil {
 		return Ticket{}, err
 	}
 	return TicketOf(t), nil
 }
 
-func (s *Server) grant(ctx context.Context, req GrantRequest) (Grant, error) {
-	w, err := s.Mesh.WidenGrant(ctx, req.Overlay())
+func (s *Server) grant(ctx context.Context, req core.WidenRequest) (Grant, error) {
+	w, err := s.Mesh.WidenGrant(ctx, req)
 	if err != nil {
 		return Grant{}, err
 	}

@@ -12,7 +12,7 @@ func TestReleasedJSONFieldsStay(t *testing.T) {
 	clitest.ReleasedJSON(t, "testdata/released-json.txt",
 		About{}, Status{}, Routes{}, RouteSets{}, RouteSet{}, Listing{}, Grant{}, Ticket{}, Ping{}, Audit{}, Impaired{}, Text{},
 		Reloaded{}, Names{}, PeerKeys{}, failure{}, core.Event{}, core.Diagnosis{},
-		GrantRequest{}, TicketRequest{}, PingRequest{}, HostsRequest{}, RecoverRequest{}, core.PaperRequest{}, core.ImpairRequest{},
+		core.WidenRequest{}, core.TicketRequest{}, PingRequest{}, HostsRequest{}, RecoverRequest{}, core.PaperRequest{}, core.ImpairRequest{},
 		DiagnoseRequest{}, PeerKeyRequest{}, FlowTest{},
 		core.Matrix{}, core.HostMatrix{}, core.Policy{}, core.Flow{}, core.Verdict{}, core.Recovery{}, planet.Survey{}, planet.Findings{},
 	)

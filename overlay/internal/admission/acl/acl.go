@@ -12,7 +12,6 @@ import (
 
 	"github.com/planetmesh/planetmesh/overlay/internal/admission/ca"
 	"github.com/planetmesh/planetmesh/overlay/internal/admission/membership"
-	"github.com/planetmesh/planetmesh/overlay/internal/model/declared"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/engine"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
@@ -22,6 +21,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 var errOtherOrganisation = errors.New("that is the policy of another organisation")
@@ -107,7 +107,7 @@ func (s *Service) Set(text string, confirmWithin time.Duration) error {
 	if err := s.cfg.Registry.CheckReleases(s.cfg.Registry.SameOrganisation); err != nil {
 		return err
 	}
-	signed, _, err := s.check(context.Background(), declared.Source{File: "policy", ACLLine: 1}, text, s.cfg.Policies.Boundary(), nil)
+	signed, _, err := s.check(context.Background(), meshtypes.FileSource{File: "policy", ACLLine: 1}, text, s.cfg.Policies.Boundary(), nil)
 	if err != nil {
 		return err
 	}

@@ -24,6 +24,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state/statetest"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 type listener struct{ calls *peerstest.Calls }
@@ -175,7 +176,7 @@ func TestCheckNamesTheLineOfErrorsAndUnknownNames(t *testing.T) {
 }
 
 func TestFlowHasAPortOnlyIfItsProtocolDoes(t *testing.T) {
-	for _, f := range []peerapi.Flow{{Protocol: "tcp"}, {Protocol: "icmp", Port: 22}, {Protocol: "gre"}} {
+	for _, f := range []meshtypes.Flow{{Protocol: "tcp"}, {Protocol: "icmp", Port: 22}, {Protocol: "gre"}} {
 		if _, err := New(Config{}).Evaluate(t.Context(), f); !errors.Is(err, ErrInvalidFlow) {
 			t.Errorf("%+v was evaluated", f)
 		}
@@ -190,7 +191,7 @@ func TestVerdictWithinASiteFollowsWhatIsFiltered(t *testing.T) {
 	for ends, allowed := range map[[2]string]bool{
 		{"10.1.0.5", "10.1.0.6"}: true, {"10.1.66.7", "10.1.0.6"}: false, {"10.1.0.5", "10.1.66.7"}: false, {"10.99.0.5", "10.1.0.6"}: false,
 	} {
-		flow := peerapi.Flow{From: netip.MustParseAddr(ends[0]), To: netip.MustParseAddr(ends[1]), Protocol: "icmp"}
+		flow := meshtypes.Flow{From: netip.MustParseAddr(ends[0]), To: netip.MustParseAddr(ends[1]), Protocol: "icmp"}
 		if got, err := s.Try("f", "deny from site:one to any", flow); err != nil || got.Allow != allowed {
 			t.Errorf("%v: %+v, %v", ends, got, err)
 		}
@@ -208,7 +209,7 @@ func TestDenialsAreCountedAndLoggedAtALimitedRate(t *testing.T) {
 		if n := strings.Count(log.String(), "from=10.2.0.9"); n != policy.DenialBurst || report.Counters()["acl.denied"] != 100 {
 			t.Errorf("counters %v, log:\n%s", report.Counters(), &log)
 		}
-		if got := meter.retain([]policy.Rule{rule, rule}); !slices.Equal(got, []Hits{{3, rule.Text, 100}}) {
+		if got := meter.retain([]policy.Rule{rule, rule}); !slices.Equal(got, []meshtypes.RuleHits{{Line: 3, Rule: rule.Text, Packets: 100}}) {
 			t.Errorf("got %v", got)
 		}
 	})

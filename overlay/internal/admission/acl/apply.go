@@ -7,10 +7,10 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/admission/ca"
-	"github.com/planetmesh/planetmesh/overlay/internal/model/declared"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // An issuer applies an organisation file in two phases, so that neither an error nor a crash leaves the file half applied.
@@ -19,7 +19,7 @@ import (
 
 // ApplyFile commits the plan of a file by one write, and returns once the new policy is in effect here or ctx has ended.
 // After an error nothing has changed. Otherwise RunChanges carries out the whole plan, also after a restart.
-func (s *Service) ApplyFile(ctx context.Context, f File, opts FileOptions) (FilePlan, error) {
+func (s *Service) ApplyFile(ctx context.Context, f meshtypes.OrganisationFile, opts meshtypes.FileOptions) (FilePlan, error) {
 	issuer, err := s.settledIssuer(ctx)
 	if err != nil {
 		return FilePlan{}, err
@@ -41,7 +41,9 @@ func (s *Service) ApplyFile(ctx context.Context, f File, opts FileOptions) (File
 // It refuses a stale file, which would undo a change that was made since the file's base.
 // It also refuses a plan that needs a review, unless opts.Reviewed is the ID of exactly that plan.
 // If an earlier transaction has put its policy into effect but is not finished, the new transaction replaces that transaction.
-func (s *Service) commitFile(ctx context.Context, issuer *ca.Issuer, f File, opts FileOptions) (FilePlan, *transaction, error) {
+func (s *Service) commitFile(
+	ctx context.Context, issuer *ca.Issuer, f meshtypes.OrganisationFile, opts meshtypes.FileOptions,
+) (FilePlan, *transaction, error) {
 	defer s.cfg.Membership.HoldKeys()()
 	if err := s.checkNotApplying(); err != nil {
 		return FilePlan{}, nil, err
@@ -56,7 +58,7 @@ func (s *Service) commitFile(ctx context.Context, issuer *ca.Issuer, f File, opt
 	switch {
 	case err != nil:
 		return plan, nil, err
-	case len(plan.Reversals) > 0 && f.Base != declared.Base{}:
+	case len(plan.Reversals) > 0 && f.Base != "":
 		return plan, nil, fmt.Errorf("%w: %s", ErrStaleFile, strings.Join(plan.Reversals, "; "))
 	case needsReview && opts.Reviewed != plan.ID:
 		return plan, nil, ErrNotReviewed
@@ -80,7 +82,7 @@ func (s *Service) commitFile(ctx context.Context, issuer *ca.Issuer, f File, opt
 
 // newTransaction turns a plan into a transaction. If the plan has a new policy, newTransaction signs that policy, but does not
 // put it into effect.
-func (s *Service) newTransaction(issuer *ca.Issuer, plan FilePlan, opts FileOptions) (*transaction, error) {
+func (s *Service) newTransaction(issuer *ca.Issuer, plan FilePlan, opts meshtypes.FileOptions) (*transaction, error) {
 	t := &transaction{
 		Epoch: issuer.Delegation().Epoch, Author: plan.author, Revoked: plan.keys, Closing: plan.Closing, Opening: plan.Opening,
 		Stamp: s.cfg.Policies.Stamp(), Signers: &signerChange{Added: plan.added, Appointed: plan.Appointed},

@@ -3,7 +3,6 @@ package acl
 import (
 	"crypto/sha256"
 	"fmt"
-	"net/netip"
 	"slices"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/admission/ca"
@@ -12,43 +11,41 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // An ACL is tested against a policy.Mesh, a model of all members. The records alone give an incomplete model: a gateway
 // that has not joined or does not run may have no record, and the file that brings the ACL may also change the members.
 // The model therefore gets the declared members, which are the members according to the file or the ledger.
 
-// Member is a declared gateway, or a declared pool if Gateway is empty. It is overlay.DeclaredMember.
-type Member struct {
-	Gateway  string
-	Site     string
-	Prefixes []netip.Prefix
-	Exit     bool
-	Domains  []string
-}
-
 // membersOf returns the gateways and pools that the ledger admits once it has the sites of a file.
 // A pool appears as a Member without a gateway name.
-func (s *Service) membersOf(issuer *ca.Issuer, sites []declared.Site) (members []Member) {
+func (s *Service) membersOf(issuer *ca.Issuer, sites []meshtypes.DeclaredSite) (members []meshtypes.DeclaredMember) {
 	// A file does not list the permanent members of its pools, but those members stay.
 	for _, m := range issuer.PoolMembers(sites) {
-		members = append(members, Member{m.Gateway, m.Site, m.Prefixes, m.Roles.Exit, m.Roles.Domains})
+		members = append(members, meshtypes.DeclaredMember{
+			Gateway: m.Gateway, Site: m.Site, Prefixes: m.Prefixes, Exit: m.Exit, Domains: m.Domains,
+		})
 	}
 	grants := issuer.PoolGrants()
 	for _, listed := range sites {
 		for _, g := range listed.Gateways {
-			members = append(members, Member{g.Name, listed.Name, g.Prefixes, g.Exit, g.Domains})
+			members = append(members, meshtypes.DeclaredMember{
+				Gateway: g.Name, Site: listed.Name, Prefixes: g.Prefixes, Exit: g.Exit, Domains: g.Domains,
+			})
 		}
 		for _, p := range listed.Pools {
-			further := grants[declared.SitePool{Site: listed.Name, Pool: p}] // what the pool's members have outside its address range
-			members = append(members, Member{Site: listed.Name, Prefixes: slices.Concat(p.Prefixes(), further.Prefixes)})
+			further := grants[declared.SitePool{Site: listed.Name, DeclaredPool: p}] // what the pool's members have outside its address range
+			members = append(members, meshtypes.DeclaredMember{
+				Site: listed.Name, Prefixes: slices.Concat(declared.PoolPrefixes(p), further.Prefixes),
+			})
 		}
 	}
 	for _, t := range slices.Concat(issuer.Tickets(), issuer.OtherTickets()) {
 		outsideFile := t.Pooled && t.Uses == 0 && !t.Ephemeral // no file lists or cancels a single-use ticket for a pool
 		ended := !t.Used.IsZero() || t.Orphaned || s.cfg.Self.Now().After(t.Expiry)
 		if outsideFile && !ended {
-			members = append(members, Member{Site: t.Site, Prefixes: t.Prefixes})
+			members = append(members, meshtypes.DeclaredMember{Site: t.Site, Prefixes: t.Prefixes})
 		}
 	}
 	return members
@@ -63,15 +60,15 @@ func (s *Service) admittedMesh() policy.Mesh {
 	return s.withMembers(s.mesh(), s.membersOf(issuer, issuer.Sites()))
 }
 
-// declaredMesh returns Service.mesh as it would be if this organisation had exactly the given members (Options.Members).
+// declaredMesh returns Service.mesh as it would be if this organisation had exactly the given members (DocumentOptions.Members).
 // If members is nil, the mesh is unchanged.
-func (s *Service) declaredMesh(members []Member) policy.Mesh {
+func (s *Service) declaredMesh(members []meshtypes.DeclaredMember) policy.Mesh {
 	m := s.mesh()
 	if members == nil {
 		return m
 	}
 	isDeclared := func(have policy.Member) bool {
-		return slices.ContainsFunc(members, func(want Member) bool { return want.includes(have) })
+		return slices.ContainsFunc(members, func(want meshtypes.DeclaredMember) bool { return includesMember(want, have) })
 	}
 	m.Members = slices.DeleteFunc(m.Members, func(have policy.Member) bool {
 		return have.Organisation == m.Organisation && !isDeclared(have)
@@ -79,8 +76,9 @@ func (s *Service) declaredMesh(members []Member) policy.Mesh {
 	return s.withMembers(m, members)
 }
 
-// includes reports whether have, a member of this organisation, is the gateway that m declares, or belongs to the pool that m declares.
-func (m Member) includes(have policy.Member) bool {
+// includesMember reports whether have, a member of this organisation, is the gateway that m declares, or belongs to the pool
+// that m declares.
+func includesMember(m meshtypes.DeclaredMember, have policy.Member) bool {
 	if m.Site != have.Site {
 		return false
 	}
@@ -93,11 +91,11 @@ func (m Member) includes(have policy.Member) bool {
 
 // withMembers returns a copy of m in which the given members have their declared grants. It adds the members that m lacks.
 // A pool without members is added as one member that has all prefixes of the pool.
-func (s *Service) withMembers(m policy.Mesh, members []Member) policy.Mesh {
+func (s *Service) withMembers(m policy.Mesh, members []meshtypes.DeclaredMember) policy.Mesh {
 	m.Members = slices.Clone(m.Members)
 	for _, want := range members {
 		i := slices.IndexFunc(m.Members, func(have policy.Member) bool {
-			return have.Organisation == m.Organisation && want.includes(have)
+			return have.Organisation == m.Organisation && includesMember(want, have)
 		})
 		if i < 0 {
 			i = len(m.Members)
@@ -119,7 +117,7 @@ func (s *Service) withMembers(m policy.Mesh, members []Member) policy.Mesh {
 }
 
 // newMember returns a member that has no record yet, with an arbitrary overlay address of the organisation.
-func (s *Service) newMember(m Member) policy.Member {
+func (s *Service) newMember(m meshtypes.DeclaredMember) policy.Member {
 	name := m.Gateway
 	if name == "" {
 		name = fmt.Sprint(m.Site, m.Prefixes)

@@ -7,6 +7,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/policydb"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // Denial returns the verdict on a flow from this gateway. denied is true only if an ACL is known to deny the flow.
@@ -14,12 +15,12 @@ import (
 //
 // Denial evaluates the ACL locally if the destination's gateway enforces exactly the ACL that this gateway has.
 // Otherwise Denial asks the destination's gateway, unless this gateway is ephemeral and its request would be refused.
-func (s *Service) Denial(ctx context.Context, f peerapi.Flow) (_ peerapi.Verdict, denied bool) {
+func (s *Service) Denial(ctx context.Context, f meshtypes.Flow) (_ meshtypes.Verdict, denied bool) {
 	registry := s.cfg.Registry
 	flow, invalid := parseFlow(f)
 	at, unrouted := s.enforcingGateway(f)
 	if invalid != nil || unrouted != nil {
-		return peerapi.Verdict{}, false
+		return meshtypes.Verdict{}, false
 	}
 	if verdict, denied := s.outboundDenial(s.cfg.Policies.SignedRules(), flow, at); denied {
 		return verdict, true
@@ -39,5 +40,5 @@ func (s *Service) Denial(ctx context.Context, f peerapi.Flow) (_ peerapi.Verdict
 		v, err := s.Evaluate(ctx, f)
 		return v, err == nil && !v.Allow && v.Rule != policydb.Pending
 	}
-	return peerapi.Verdict{}, false
+	return meshtypes.Verdict{}, false
 }

@@ -10,7 +10,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/declared"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
-	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // Two issuers may each apply an organisation file, and sign its policy, without knowing the other issuer's policy.
@@ -87,7 +87,7 @@ func (s *Service) commitWithdrawal(ctx context.Context, issuer *ca.Issuer, file 
 	if err := s.cfg.Membership.Commit(issuer, plan.Closing); err != nil {
 		return ca.Step{}, err
 	}
-	s.cfg.Report.Audit(telemetry.Policy, s.cfg.Self.Certificate().Gateway, "",
+	s.cfg.Report.Audit(meshtypes.EventPolicy, s.cfg.Self.Certificate().Gateway, "",
 		"%s, so the grants, tickets and pools of that file are withdrawn", s.describeDiscarded(file))
 
 	// The step is committed and must be published, so a failure to record the rollback is ignored.

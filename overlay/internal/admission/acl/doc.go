@@ -31,7 +31,7 @@
 // The transaction also ends with an error if the key of the issuer is replaced or revoked.
 // If a concurrent policy discards the policy of a finished file, the issuers withdraw what that file has added (discarded.go).
 //
-// A policy that was set with Options.ConfirmWithin is on trial at the issuer that signed the policy (trial.go).
+// A policy that was set with FileOptions.ConfirmWithin is on trial at the issuer that signed the policy (trial.go).
 //
 //	STATE      EVENT                                                                            NEXT STATE
 //	confirmed  a policy is signed with ConfirmWithin                                            on trial

@@ -9,6 +9,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/text/textfmt"
 	"github.com/planetmesh/planetmesh/overlay/internal/admission/ca"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/declared"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // The history keeps one operator's old file from silently undoing the change of another operator. For example, Alice and
@@ -20,15 +21,15 @@ import (
 
 // observation is the organisation at one moment.
 type observation struct {
-	present File             // without a base
-	history declared.History // with entries for all changes that have led to present
+	present meshtypes.OrganisationFile // without a base
+	history declared.History           // with entries for all changes that have led to present
 }
 
 // observe adds the changes since the last recorded state to the history, and stores the history in the ledger. The changes
 // of author.Lines are attributed to author, and all other changes to a command. A gateway that lacks the current policy
 // leaves the history unchanged. The observation is valid even if the write fails. The caller holds the keys.
 func (s *Service) observe(issuer *ca.Issuer, author declared.Author) (observation, error) {
-	seen := observation{present: File{Document: s.document(), Sites: issuer.Sites()}, history: issuer.History()}
+	seen := observation{present: meshtypes.OrganisationFile{Document: s.document(), Sites: issuer.Sites()}, history: issuer.History()}
 	if s.cfg.Policies.Missing() == nil {
 		seen.history = seen.history.Observe(s.trackedState(seen.present).Lines(), author, s.cfg.Self.Now())
 	}
@@ -38,8 +39,8 @@ func (s *Service) observe(issuer *ca.Issuer, author declared.Author) (observatio
 // trackedState returns the present state as the history records it. For an organisation without a document, the history
 // always records the default allow, although the export says deny while all gateways are strict.
 // The reason is that strict is a local setting, so the exported default can change with every join.
-func (s *Service) trackedState(present File) declared.Organisation {
-	o := present.Declared()
+func (s *Service) trackedState(present meshtypes.OrganisationFile) declared.Organisation {
+	o := Declared(present)
 	if s.cfg.Policies.Current().Boundary == nil {
 		o.Boundary.Deny = false
 	}
@@ -60,21 +61,27 @@ func (s *Service) recordHistory(issuer *ca.Issuer, author declared.Author) error
 // the sites that a working copy with the same name has added, or the base is not known here.
 //
 // compareWithHistory also sets plan.Base and plan.author.
-func (s *Service) compareWithHistory(issuer *ca.Issuer, seen observation, f File, opts FileOptions, plan *FilePlan) {
+func (s *Service) compareWithHistory(
+	issuer *ca.Issuer, seen observation, f meshtypes.OrganisationFile, opts meshtypes.FileOptions, plan *FilePlan,
+) error {
+	fileBase, err := declared.ParseBase(f.Base)
+	if err != nil {
+		return err
+	}
 	present, history := seen.present, seen.history
-	changes := declared.Changes(s.trackedState(present), f.Declared())
-	plan.Base = declared.Base{Version: history.Version, Export: cmp.Or(f.Base.Export, declared.NewBase(0).Export)}
+	changes := declared.Changes(s.trackedState(present), Declared(f))
+	plan.Base = declared.Base{Version: history.Version, Export: cmp.Or(fileBase.Export, declared.NewBase(0).Export)}
 	plan.author = declared.Author{
-		Copy:   declared.Copy{Export: f.Base.Export, Name: boundedName(opts.Copy)},
+		Copy:   declared.Copy{Export: fileBase.Export, Name: boundedName(opts.Copy)},
 		Origin: boundedName(opts.Origin),
 	}
 	for _, c := range changes {
 		plan.author.Lines = append(plan.author.Lines, c.ID())
 	}
 	if s.cfg.Policies.Missing() != nil { // The file was compared with an outdated policy, so the changes are unreliable.
-		return
+		return nil
 	}
-	base := f.Base.Version
+	base := fileBase.Version
 	unknownBase := base > history.Version // after a restore, in a partition, or by a typo
 	if unknownBase {
 		base = 0
@@ -84,7 +91,7 @@ func (s *Service) compareWithHistory(issuer *ca.Issuer, seen observation, f File
 		inSites := r.Holder != "" // The line belongs to the gateway or pool with the name r.Holder.
 		byCommand := r.Of.Copy == declared.Copy{}
 		addsAgain := inSites && r.Edit == declared.Added && byCommand
-		onlyExpired := addsAgain && !issuer.Withdrew(r.Holder) && !present.has(r.Holder)
+		onlyExpired := addsAgain && !issuer.Withdrew(r.Holder) && !hasGateway(present, r.Holder)
 		sameCopyName := opts.Copy != "" && r.Of.Copy.Name == plan.author.Copy.Name
 		removesOwn := inSites && r.Edit == declared.Removed && sameCopyName
 		// An edit "only closes" if it adds a deny rule or removes an allow rule.
@@ -94,10 +101,11 @@ func (s *Service) compareWithHistory(issuer *ca.Issuer, seen observation, f File
 		case onlyClosesInSameCopy: // This is harmless, and happens when a script writes each version to a new file.
 		case r.Stale && !removesOwn && !unknownBase:
 			plan.Reversals = append(plan.Reversals, describeReversal(r))
-		case f.Base != declared.Base{}:
+		case f.Base != "":
 			plan.undone = append(plan.undone, describeReversal(r))
 		}
 	}
+	return nil
 }
 
 // boundedName cuts a name to the length that the history allows, and drops invalid UTF-8.
@@ -105,8 +113,8 @@ func boundedName(name string) string {
 	return strings.ToValidUTF8(name[:min(len(name), declared.MaxCopyName)], "")
 }
 
-// has reports whether the file has a gateway with a name.
-func (f File) has(gateway string) bool {
+// hasGateway reports whether the file has a gateway with a name.
+func hasGateway(f meshtypes.OrganisationFile, gateway string) bool {
 	for _, s := range f.Sites {
 		for _, g := range s.Gateways {
 			if g.Name == gateway {

@@ -8,7 +8,7 @@ import (
 	"strings"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
-	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // SetLocal replaces the rules that precede the signed ACL.
@@ -20,7 +20,7 @@ func (s *Service) SetLocal(lines []string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if !slices.Equal(s.local, rules) {
-		s.cfg.Report.Audit(telemetry.Policy, s.cfg.Self.Certificate().Gateway, "", "its %d local rules are in effect (SHA-256 %x)",
+		s.cfg.Report.Audit(meshtypes.EventPolicy, s.cfg.Self.Certificate().Gateway, "", "its %d local rules are in effect (SHA-256 %x)",
 			len(lines), sha256.Sum256([]byte(strings.Join(lines, "\n"))))
 	}
 	s.local = rules

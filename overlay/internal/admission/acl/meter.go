@@ -12,6 +12,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // Meter is the policy.Observer of a gateway: it has the hit counters, and logs denials. Safe for concurrent use.
@@ -68,22 +69,15 @@ func (m *Meter) Denied(c policy.Flow, r policy.Rule) {
 	m.report.Log.Info("denied by the acl", "from", c.From, "to", c.To, "protocol", c.Protocol.String(), "port", c.Port, "rule", rule)
 }
 
-// Hits is the number of packets that one line of the ACL has matched. It is overlay.RuleHits.
-type Hits struct {
-	Line    int
-	Rule    string
-	Packets uint64
-}
-
 // retain returns one counter for each line of the given rules, in their order, and deletes all other counters.
-func (m *Meter) retain(rules []policy.Rule) (out []Hits) {
+func (m *Meter) retain(rules []policy.Rule) (out []meshtypes.RuleHits) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	listed := make(map[line]bool)
 	for _, r := range rules {
 		if l := (line{r.Line, r.Text}); !listed[l] {
 			listed[l] = true
-			out = append(out, Hits{r.Line, r.Text, m.hits[l]})
+			out = append(out, meshtypes.RuleHits{Line: r.Line, Rule: r.Text, Packets: m.hits[l]})
 		}
 	}
 	maps.DeleteFunc(m.hits, func(l line, _ uint64) bool { return !listed[l] })
@@ -91,7 +85,7 @@ func (m *Meter) retain(rules []policy.Rule) (out []Hits) {
 }
 
 // Hits returns a counter for each line of the rules that this gateway enforces, in their order.
-func (s *Service) Hits() ([]Hits, error) {
+func (s *Service) Hits() ([]meshtypes.RuleHits, error) {
 	err := s.cfg.Host.CountHits() // passes the counters of nftables to Meter.Hit
 	return s.cfg.Meter.retain(s.cfg.Policies.Rules()), err
 }

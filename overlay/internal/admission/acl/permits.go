@@ -9,11 +9,11 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
-	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // Permits reports whether the ACL of this site allows a flow that comes from a gateway.
-func (s *Service) Permits(from *record.Record, f peerapi.Flow) bool {
+func (s *Service) Permits(from *record.Record, f meshtypes.Flow) bool {
 	flow, err := parseFlow(f)
 	if err != nil {
 		return false

@@ -5,6 +5,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // signerState is the state of one issuing key, or of an entry of the file that names no known key. It follows from
@@ -40,8 +41,8 @@ const (
 type signerStatus struct {
 	trust.Signer // has only Gateway if the state is waiting or unknown
 	state        signerState
-	issuer       *record.Record // the gateway that uses the key; nil if no gateway does
-	entry        Issuer         // the entry in the file, if the state is waiting or unknown
+	issuer       *record.Record   // the gateway that uses the key; nil if no gateway does
+	entry        meshtypes.Signer // the entry in the file, if the state is waiting or unknown
 }
 
 // signerFacts is a snapshot of the registry, from which the state of each key follows.
@@ -77,9 +78,9 @@ func (f signerFacts) userOf(signer trust.Signer, gateways []*record.Record) *rec
 // An entry has a gateway name, and optionally a key. An entry with a key refers to exactly that key.
 // An entry without a key refers to the key that its gateway uses at present, and not to the key of a replaced machine.
 // If no member has the name, such an entry refers to all keys with that name.
-func (f signerFacts) wants(entry Issuer, signer trust.Signer) bool {
+func (f signerFacts) wants(entry meshtypes.Signer, signer trust.Signer) bool {
 	if entry.Gateway != signer.Gateway || entry.Key != "" {
-		return entry.matches(signer)
+		return namesSigner(entry, signer)
 	}
 	isNamed := func(r *record.Record) bool { return r.Chain.Certificate.Gateway == entry.Gateway }
 	for _, r := range f.issuers {
@@ -92,10 +93,10 @@ func (f signerFacts) wants(entry Issuer, signer trust.Signer) bool {
 
 // states returns the state of each key, given the issuer entries of a file. The result has first the listed keys, then
 // the keys of the issuers that are not listed, and last the entries that match no key.
-func (f signerFacts) states(entries []Issuer) (all []signerStatus) {
+func (f signerFacts) states(entries []meshtypes.Signer) (all []signerStatus) {
 	active := f.list.Active()
 	isWanted := func(signer trust.Signer) bool {
-		return slices.ContainsFunc(entries, func(entry Issuer) bool { return f.wants(entry, signer) })
+		return slices.ContainsFunc(entries, func(entry meshtypes.Signer) bool { return f.wants(entry, signer) })
 	}
 	for _, signer := range active {
 		// An attacker with a stolen key may have listed the key of another issuer under the stolen issuer's name, or a key
@@ -120,7 +121,7 @@ func (f signerFacts) states(entries []Issuer) (all []signerStatus) {
 	}
 	for _, entry := range entries {
 		// An entry without a key is satisfied only by a key that a gateway uses.
-		satisfiesEntry := func(s signerStatus) bool { return entry.matches(s.Signer) && (entry.Key != "" || s.issuer != nil) }
+		satisfiesEntry := func(s signerStatus) bool { return namesSigner(entry, s.Signer) && (entry.Key != "" || s.issuer != nil) }
 		switch {
 		case slices.ContainsFunc(all, satisfiesEntry): // The result already has the key of the entry.
 		case entry.Key == "":

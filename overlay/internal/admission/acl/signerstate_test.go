@@ -5,6 +5,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 func TestEachKeyHasTheStateOfItsRow(t *testing.T) {
@@ -14,10 +15,10 @@ func TestEachKeyHasTheStateOfItsRow(t *testing.T) {
 	gateway, successor := []*record.Record{machine(1)}, []*record.Record{machine(2)}
 	signer := trust.NewSigner(gateway[0].Chain.Delegation, "gw")
 	listed := trust.SignerList{Signers: []trust.Signer{signer}}
-	byName, byKey := []Issuer{{Gateway: "gw"}}, []Issuer{{"gw", signer.ID.String()}}
+	byName, byKey := []meshtypes.Signer{{Gateway: "gw"}}, []meshtypes.Signer{{Gateway: "gw", Key: signer.ID.String()}}
 	for name, tt := range map[string]struct {
 		facts   signerFacts
-		entries []Issuer
+		entries []meshtypes.Signer
 		want    []signerState
 	}{
 		"signing":                       {signerFacts{list: listed, issuers: gateway, members: gateway}, byName, []signerState{signing}},

@@ -16,7 +16,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
-	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // A wrong ACL can lock the operator out. The operator can therefore set a policy on trial, as with "commit confirmed" on
@@ -272,7 +272,7 @@ func (s *Service) rollBack() error {
 			return err
 		}
 		s.cfg.Report.Log.Warn("policy was not confirmed and is rolled back")
-		s.cfg.Report.Audit(telemetry.Policy, back.By, "", "the policy was not confirmed in time, and is rolled back")
+		s.cfg.Report.Audit(meshtypes.EventPolicy, back.By, "", "the policy was not confirmed in time, and is rolled back")
 	}
 	if issuer := s.cfg.Membership.Issuer(); due && issuer != nil && len(t.Author.Lines) > 0 {
 		t.Author.RolledBack = true

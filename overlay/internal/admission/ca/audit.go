@@ -5,39 +5,39 @@ import (
 	"net/netip"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
-	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // A change has the same text in the audit log whether a command or an organisation file has made it.
 
 // MadeEvent returns the audit event for a new ticket.
-func (t Ticket) MadeEvent() telemetry.Event {
+func (t Ticket) MadeEvent() meshtypes.Event {
 	p := t.Parsed
 	text := fmt.Sprintf("%.4x made, for %s", p.ID[:], cidr.Join(p.Prefixes))
-	return telemetry.Event{Kind: telemetry.Ticket, Gateway: p.Gateway, Site: p.Site, Text: text}
+	return meshtypes.Event{Kind: meshtypes.EventTicket, Gateway: p.Gateway, Site: p.Site, Text: text}
 }
 
 // CancelledEvent returns the audit event for the cancellation of a ticket.
-func (t TicketStatus) CancelledEvent() telemetry.Event {
-	return telemetry.Event{Kind: telemetry.Ticket, Gateway: t.Gateway, Site: t.Site, Text: fmt.Sprintf("%.8s cancelled", t.ID)}
+func CancelledEvent(t meshtypes.TicketStatus) meshtypes.Event {
+	return meshtypes.Event{Kind: meshtypes.EventTicket, Gateway: t.Gateway, Site: t.Site, Text: fmt.Sprintf("%.8s cancelled", t.ID)}
 }
 
 // RemovedEvent returns the audit event for the removal of a member by this issuer.
-func (m Member) RemovedEvent() telemetry.Event {
-	return telemetry.Event{Kind: telemetry.Removed, Gateway: m.Gateway, Site: m.Site, Text: "removed here"}
+func (m Member) RemovedEvent() meshtypes.Event {
+	return meshtypes.Event{Kind: meshtypes.EventRemoved, Gateway: m.Gateway, Site: m.Site, Text: "removed here"}
 }
 
 // GrantedEvents returns the audit events for a result of Issuer.Widen.
-func (c GrantChange) GrantedEvents() []telemetry.Event { return c.events("granted", c.Added) }
+func GrantedEvents(c meshtypes.Widened) []meshtypes.Event { return grantEvents(c, "granted", c.Added) }
 
 // WithdrawnEvents returns the audit events for a result of Issuer.Narrow, which has withdrawn the given prefixes.
-func (c GrantChange) WithdrawnEvents(prefixes []netip.Prefix) []telemetry.Event {
-	return c.events("gives up", prefixes)
+func WithdrawnEvents(c meshtypes.Widened, prefixes []netip.Prefix) []meshtypes.Event {
+	return grantEvents(c, "gives up", prefixes)
 }
 
-func (c GrantChange) events(verb string, prefixes []netip.Prefix) (events []telemetry.Event) {
+func grantEvents(c meshtypes.Widened, verb string, prefixes []netip.Prefix) (events []meshtypes.Event) {
 	add := func(what string) {
-		events = append(events, telemetry.Event{Kind: telemetry.Certified, Gateway: c.Gateway, Site: c.Site, Text: verb + " " + what})
+		events = append(events, meshtypes.Event{Kind: meshtypes.EventCertified, Gateway: c.Gateway, Site: c.Site, Text: verb + " " + what})
 	}
 	if len(prefixes) > 0 {
 		add(cidr.Join(prefixes))

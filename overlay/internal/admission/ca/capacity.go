@@ -10,11 +10,11 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
-// Limit is a resource of which each new gateway uses one unit.
+// Limit is the current use of one size limit.
 type Limit struct {
-	Name      string // see overlay.Limit
+	Name      string // stable; docs/reference/metrics.md lists the names
 	Used, Max int
-	what, fix string // for messages: what is counted, and what the operator can do at the limit
+	what, fix string // for a limit that stops new tickets: what is counted, and what the operator can do
 }
 
 // Limits returns the use of the limits that stop new tickets.

@@ -13,7 +13,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/declared"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
-	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // An organisation file must change the ledger completely or not at all. PlanSites therefore first runs all changes on
@@ -27,11 +27,11 @@ import (
 
 // SitesRequest is the part of an organisation file that changes the ledger.
 type SitesRequest struct {
-	Sites      []declared.Site // nil: only Revoked changes the members
-	Revoked    []string        // the issuers that lose their keys, and so leave the mesh
-	OnlyClose  bool            // the plan has no opening step
-	NewTickets bool            // replace the open tickets of single gateways, and the expired tickets of pools
-	TTL        time.Duration   // the lifetime of the new tickets
+	Sites      []meshtypes.DeclaredSite // nil: only Revoked changes the members
+	Revoked    []string                 // the issuers that lose their keys, and so leave the mesh
+	OnlyClose  bool                     // the plan has no opening step
+	NewTickets bool                     // replace the open tickets of single gateways, and the expired tickets of pools
+	TTL        time.Duration            // the lifetime of the new tickets
 
 	Self      *state.Identity         // the gateway of this issuer
 	Seeds     func() []netip.AddrPort // returns the endpoints for new tickets; called only if the plan makes a ticket
@@ -44,7 +44,7 @@ type SitesPlan struct {
 	// Closing admits nothing that the ledger did not admit before, and Opening withdraws nothing.
 	Closing, Opening Step
 	NewTickets       []Ticket // for Difference.Tickets; they are valid once Opening is committed
-	Grants           []GrantChange
+	Grants           []meshtypes.Widened
 	Readmitted       []string            // the revoked gateways among those that get a ticket
 	Additions        []declared.Addition // what a rollback of the file must undo
 }
@@ -54,7 +54,7 @@ type SitesPlan struct {
 type Step struct {
 	Rows         rows              `json:"rows"`
 	NextGrant    uint64            `json:"nextGrant,omitempty"`
-	Events       []telemetry.Event `json:"events,omitempty"`       // for the audit log
+	Events       []meshtypes.Event `json:"events,omitempty"`       // for the audit log
 	Regranted    []string          `json:"regranted,omitempty"`    // the gateways that need a new certificate
 	StandbySites []string          `json:"standbySites,omitempty"` // the sites with a new ticket that standbys redeem too
 }
@@ -151,15 +151,15 @@ func (i *Issuer) PlanSites(ctx context.Context, req SitesRequest) (SitesPlan, er
 // splitGrants divides new grants between the two steps. narrower has the prefixes that lie within a present grant of their
 // gateway. Those prefixes give no new access, and belong in the same certificate that withdraws the wider prefix.
 // further has all other prefixes and the roles, for the opening step.
-func (a admitted) splitGrants(granted []declared.Gateway) (narrower, further []declared.Gateway) {
+func (a admitted) splitGrants(granted []meshtypes.DeclaredGateway) (narrower, further []meshtypes.DeclaredGateway) {
 	for _, g := range granted {
 		outside := cidr.Without(g.Prefixes, a.members[g.Name].Prefixes) // the new prefixes that no present grant covers
-		within := g.Without(declared.Gateway{Prefixes: outside}).Prefixes
-		narrower = append(narrower, declared.Gateway{Name: g.Name, Prefixes: within})
+		within := declared.GrantsWithout(g, meshtypes.DeclaredGateway{Prefixes: outside}).Prefixes
+		narrower = append(narrower, meshtypes.DeclaredGateway{Name: g.Name, Prefixes: within})
 		g.Prefixes = outside
 		further = append(further, g)
 	}
-	return slices.DeleteFunc(narrower, declared.Gateway.IsEmpty), slices.DeleteFunc(further, declared.Gateway.IsEmpty)
+	return slices.DeleteFunc(narrower, declared.HasNoGrants), slices.DeleteFunc(further, declared.HasNoGrants)
 }
 
 // endStep returns the step in progress with the rows that have changed since its start, and begins the next step.
@@ -173,7 +173,7 @@ func (d *draft) endStep() Step {
 }
 
 // audit adds events to the step in progress. They reach the audit log when the step is committed.
-func (d *draft) audit(events ...telemetry.Event) { d.step.Events = append(d.step.Events, events...) }
+func (d *draft) audit(events ...meshtypes.Event) { d.step.Events = append(d.step.Events, events...) }
 
 // each calls change for the items of a list, until the first error or the end of ctx.
 func each[T any](ctx context.Context, items []T, change func(T) error) error {
@@ -190,10 +190,10 @@ func each[T any](ctx context.Context, items []T, change func(T) error) error {
 
 // runClosing runs the closing step: it cancels tickets, deletes pools, removes members and withdraws grants.
 // It also declares the pools of the file and grants the narrower prefixes, because neither gives new access.
-func (d *draft) runClosing(ctx context.Context, narrower []declared.Gateway) error {
+func (d *draft) runClosing(ctx context.Context, narrower []meshtypes.DeclaredGateway) error {
 	for _, t := range d.plan.Cancelled {
 		d.ledger.cancel(t.ID)
-		d.audit(t.CancelledEvent())
+		d.audit(CancelledEvent(t))
 	}
 	for _, p := range d.plan.DeletedPools {
 		d.ledger.setPool(p, true, d.now) // deletes the pool
@@ -206,20 +206,20 @@ func (d *draft) runClosing(ctx context.Context, narrower []declared.Gateway) err
 	}
 	for _, s := range d.req.Sites {
 		for _, p := range s.Pools {
-			d.ledger.setPool(declared.SitePool{Site: s.Name, Pool: p}, false, d.now) // declares the pool
+			d.ledger.setPool(declared.SitePool{Site: s.Name, DeclaredPool: p}, false, d.now) // declares the pool
 		}
 	}
 	return each(ctx, narrower, d.grant)
 }
 
 // runOpening runs the opening step: it adds the further grants, and makes the new tickets.
-func (d *draft) runOpening(ctx context.Context, further []declared.Gateway) error {
+func (d *draft) runOpening(ctx context.Context, further []meshtypes.DeclaredGateway) error {
 	if err := each(ctx, further, d.grant); err != nil || len(d.plan.Tickets) == 0 {
 		return err
 	}
 	revoked := d.ledger.removedGateways()
 	seeds := d.req.Seeds()
-	return each(ctx, d.plan.Tickets, func(r TicketRequest) error {
+	return each(ctx, d.plan.Tickets, func(r meshtypes.TicketRequest) error {
 		if r.Uses == 0 && revoked[r.Gateway] { // A single-use ticket brings back the name of a removed gateway.
 			d.plan.Readmitted = append(d.plan.Readmitted, r.Gateway)
 		}
@@ -238,34 +238,36 @@ func (d *draft) remove(m Member) error {
 	return nil
 }
 
-func requestFor(g declared.Gateway) WidenRequest {
-	return WidenRequest{Gateway: g.Name, Prefixes: g.Prefixes, Roles: Roles{g.Relay, g.Exit, g.Domains}}
+func requestFor(g meshtypes.DeclaredGateway) meshtypes.WidenRequest {
+	return meshtypes.WidenRequest{
+		Gateway: g.Name, Prefixes: g.Prefixes, Roles: meshtypes.Roles{Relay: g.Relay, Exit: g.Exit, Domains: g.Domains},
+	}
 }
 
-func (d *draft) withdraw(lost declared.Gateway) error {
+func (d *draft) withdraw(lost meshtypes.DeclaredGateway) error {
 	change, _, err := d.Narrow(requestFor(lost))
 	if err != nil {
 		return fmt.Errorf("gateway %s: %w", lost.Name, err)
 	}
 	d.step.Regranted = append(d.step.Regranted, change.Gateway)
-	d.audit(change.WithdrawnEvents(lost.Prefixes)...)
-	change.ChangedRoles = Roles{} // A withdrawn role needs no change to the gateway's configuration, so the plan omits the role.
+	d.audit(WithdrawnEvents(change, lost.Prefixes)...)
+	change.ChangedRoles = meshtypes.Roles{} // A withdrawn role needs no change to the gateway's configuration, so the plan omits the role.
 	d.plan.Grants = append(d.plan.Grants, change)
 	return nil
 }
 
-func (d *draft) grant(gained declared.Gateway) error {
+func (d *draft) grant(gained meshtypes.DeclaredGateway) error {
 	change, _, err := d.Widen(requestFor(gained), d.now)
 	if err != nil {
 		return fmt.Errorf("gateway %s: %w", gained.Name, err)
 	}
 	d.step.Regranted = append(d.step.Regranted, change.Gateway)
-	d.audit(change.GrantedEvents()...)
+	d.audit(GrantedEvents(change)...)
 	d.plan.Grants = append(d.plan.Grants, change)
 	return nil
 }
 
-func (d *draft) newTicket(r TicketRequest, seeds []netip.AddrPort) error {
+func (d *draft) newTicket(r meshtypes.TicketRequest, seeds []netip.AddrPort) error {
 	if r.Pool.IsValid() && d.cfg.Registry != nil {
 		if err := CheckPool(r.Pool, d.cfg.Registry.Members()); err != nil {
 			return err

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
-	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // After a recovery, the new issuer starts a new ledger, and the other issuers of the replaced root CA key stop issuing.
@@ -30,7 +30,7 @@ func (i *Issuer) FormerIssuers() (out []trust.GatewayID) {
 
 // FormerPage is Issuer.Page for the tombstones of the ledger that a former issuer has in its store; d is any current delegation.
 // The stored ledger does not change any more, so a cursor is a position in its sorted tombstones, and is valid across restarts.
-func FormerPage(store state.Store, d *trust.Delegation, cursor string) ([]byte, error) {
+func FormerPage(store meshtypes.Store, d *trust.Delegation, cursor string) ([]byte, error) {
 	old, err := loadLedger(store, d)
 	if err != nil {
 		return nil, err

@@ -11,40 +11,22 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // An operator changes the prefixes and roles of a member in the ledger, with Widen and Narrow. Neither method issues
 // a certificate. The change takes effect at the member's next renewal, which copies the grants from the ledger.
 
-// WidenRequest names the prefixes and roles that a member gains or loses. overlay.WidenRequest documents the fields.
-type WidenRequest struct {
-	Gateway  string
-	Site     string
-	Prefixes []netip.Prefix
-	Roles    Roles
-}
-
-// GrantChange is the result of Widen or Narrow. It is overlay.Widened.
-type GrantChange struct {
-	Gateway  string
-	Site     string
-	Prefixes []netip.Prefix // all grants of the member after the change
-	Added    []netip.Prefix // the prefixes that were not granted before
-	Pending  error          // why the member does not have its new certificate yet
-
-	Roles, ChangedRoles Roles
-}
-
 var errNotRunning = errors.New("this gateway does not run; the member is told when it does")
 
 // WidenOffline is Issuer.Widen for the store of a gateway that is not running. If that gateway is the member, it
 // also gets its new certificate.
-func WidenOffline(store state.Store, req WidenRequest) (GrantChange, error) {
-	return offline(store, func(self *state.Identity, i *Issuer) (GrantChange, error) {
+func WidenOffline(store meshtypes.Store, req meshtypes.WidenRequest) (meshtypes.Widened, error) {
+	return offline(store, func(self *state.Identity, i *Issuer) (meshtypes.Widened, error) {
 		now := self.Now()
 		out, identity, err := i.Widen(req, now)
 		if err != nil {
-			return GrantChange{}, err
+			return meshtypes.Widened{}, err
 		}
 		if identity != self.Certificate().Identity {
 			out.Pending = errNotRunning
@@ -64,17 +46,17 @@ func WidenOffline(store state.Store, req WidenRequest) (GrantChange, error) {
 
 // Widen adds prefixes and roles to a member's entry in the ledger, from which its next certificate is made. It also returns
 // the member's identity.
-func (i *Issuer) Widen(req WidenRequest, now time.Time) (GrantChange, trust.IdentityKey, error) {
+func (i *Issuer) Widen(req meshtypes.WidenRequest, now time.Time) (meshtypes.Widened, trust.IdentityKey, error) {
 	var none trust.IdentityKey
-	if len(req.Prefixes)+len(req.Roles.list()) == 0 {
-		return GrantChange{}, none, errors.New("widen grant: want at least one prefix or role")
+	if len(req.Prefixes)+len(listRoles(req.Roles)) == 0 {
+		return meshtypes.Widened{}, none, errors.New("widen grant: want at least one prefix or role")
 	}
 	for _, p := range req.Prefixes {
 		if err := trust.CheckGrant(p, trust.OverlayBlock(i.cfg.Root.ID())); err != nil {
-			return GrantChange{}, none, err
+			return meshtypes.Widened{}, none, err
 		}
 	}
-	var out GrantChange
+	var out meshtypes.Widened
 	var identity trust.IdentityKey
 	err := i.update(now, func(l *ledger) error {
 		if slices.ContainsFunc(i.membersLocked(), func(m Member) bool { return m.Ephemeral && m.Gateway == req.Gateway }) {
@@ -85,7 +67,7 @@ func (i *Issuer) Widen(req WidenRequest, now time.Time) (GrantChange, trust.Iden
 			return err
 		}
 		identity = trust.IdentityKey(m.Identity)
-		out = GrantChange{Gateway: req.Gateway, Site: m.Site, Added: cidr.Without(cidr.Normalize(req.Prefixes), m.prefixes())}
+		out = meshtypes.Widened{Gateway: req.Gateway, Site: m.Site, Added: cidr.Without(cidr.Normalize(req.Prefixes), m.prefixes())}
 		// The prefixes that the member already has are checked too, because a partitioned issuer may have granted them.
 		if err := i.checkFreeLocked(m.Site, cidr.Normalize(req.Prefixes), now); err != nil {
 			return err
@@ -126,13 +108,13 @@ func (i *Issuer) Widen(req WidenRequest, now time.Time) (GrantChange, trust.Iden
 		return nil
 	})
 	if err != nil {
-		return GrantChange{}, none, err
+		return meshtypes.Widened{}, none, err
 	}
 	return out, identity, nil
 }
 
 // Narrow is the opposite of Widen: it withdraws whole grants, and roles.
-func (i *Issuer) Narrow(req WidenRequest) (out GrantChange, identity trust.IdentityKey, _ error) {
+func (i *Issuer) Narrow(req meshtypes.WidenRequest) (out meshtypes.Widened, identity trust.IdentityKey, _ error) {
 	now := i.now()
 	gateway := req.Gateway
 	prefixes := req.Prefixes
@@ -150,12 +132,12 @@ func (i *Issuer) Narrow(req WidenRequest) (out GrantChange, identity trust.Ident
 		// Normalisation may have merged several stored prefixes into one requested prefix. All of them are withdrawn.
 		covered := slices.DeleteFunc(m.prefixes(), func(p netip.Prefix) bool { return !cidr.CoveredBy(p, prefixes) })
 		l.members.merge(origin, m.withdrawal(covered, now))
-		out = GrantChange{Gateway: gateway, Site: m.Site, Prefixes: l.members.rows[origin].prefixes()}
+		out = meshtypes.Widened{Gateway: gateway, Site: m.Site, Prefixes: l.members.rows[origin].prefixes()}
 		identity = trust.IdentityKey(m.Identity)
 		return i.changeRolesLocked(origin, req.Roles, false, &out, now)
 	})
 	if err != nil {
-		return GrantChange{}, trust.IdentityKey{}, err
+		return meshtypes.Widened{}, trust.IdentityKey{}, err
 	}
 	return out, identity, nil
 }

@@ -5,46 +5,30 @@ import (
 	"crypto/ed25519"
 	"errors"
 	"fmt"
-	"net/netip"
 	"slices"
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/wire"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
-
-// InitRequest says what Init creates. overlay.InitRequest documents the fields.
-type InitRequest struct {
-	Mesh         string
-	First        FirstGateway
-	Now          func() time.Time
-	Authorities  []string
-	Organisation Organisation
-}
-
-// InitResult is what Init created.
-type InitResult struct {
-	MeshID      trust.MeshID
-	Certificate *trust.Certificate
-	Recovery    Secret // empty with a multi-party root CA
-}
 
 // Init creates a root CA, an intermediate CA and the first gateway in an empty store.
 //
 // By default, the root CA is one key, which the first gateway stores. A recovery secret can replace that key later.
 // With req.Authorities, the root CA is multi-party: several offline keys, of which a quorum must sign.
 // A generated key then signs only the founder's first delegation, and is dropped.
-func Init(store state.Store, req InitRequest) (InitResult, error) {
+func Init(store meshtypes.Store, req meshtypes.InitRequest) (meshtypes.InitResult, error) {
 	unlock, err := state.LockEmpty(store)
 	if err != nil {
-		return InitResult{}, err
+		return meshtypes.InitResult{}, err
 	}
 	result, err := initLocked(store, req)
-	return result, errors.Join(err, unlock())
+	return result, errors.Join(err, unlock()) // the caller gets the recovery secret even if the store stays locked
 }
 
-func initLocked(store state.Store, req InitRequest) (InitResult, error) {
+func initLocked(store meshtypes.Store, req meshtypes.InitRequest) (meshtypes.InitResult, error) {
 	now := req.Now()
 	rootKey := state.NewSigningKey()
 	recovery := state.NewSigningKey()
@@ -60,30 +44,38 @@ func initLocked(store state.Store, req InitRequest) (InitResult, error) {
 	files := []state.File{state.KeyFile(state.FileAuthority, rootKey.Seed())}
 	if len(req.Authorities) > 0 { // With a multi-party root CA, the generated key is not stored, and there is no recovery secret.
 		founder = req.Organisation
-		secret = ""
+		secret = meshtypes.Secret{}
 		files = nil
 	} else if req.Organisation.Name != "" {
-		return InitResult{}, errors.New("the founder can be a named organisation only if there are several authorities")
+		return meshtypes.InitResult{}, errors.New("the founder can be a named organisation only if there are several authorities")
 	}
 	const firstEpoch = 0
-	unsigned := founder.Delegation(state.PublicKey(issuingKey), firstEpoch, now)
+	unsigned := DelegationOf(founder, state.PublicKey(issuingKey), firstEpoch, now)
 	unsigned.NotBefore = now
 	root, err := newRoot(genesis, req.Authorities, unsigned)
 	if err != nil {
-		return InitResult{}, err
+		return meshtypes.InitResult{}, err
 	}
 	d, err := unsigned.Sign(root.ID(), rootKey)
 	if err != nil {
-		return InitResult{}, err
+		return meshtypes.InitResult{}, err
 	}
-	c, more, err := req.First.Certify(Config{Store: store, Root: root}, issuingKey, d, now)
+	first := meshtypes.FirstGateway{Site: req.Site, Gateway: req.Gateway, Prefixes: req.Prefixes, Closed: req.Closed}
+	c, more, err := CertifyFirst(first, Config{Store: store, Root: root}, issuingKey, d, now)
 	if err == nil {
 		err = state.SaveFiles(store, append(files, more...)...)
 	}
 	if err != nil {
-		return InitResult{}, err
+		return meshtypes.InitResult{}, err
 	}
-	return InitResult{MeshID: root.ID(), Certificate: c, Recovery: secret}, nil
+	return meshtypes.InitResult{
+		Mesh:      req.Mesh,
+		MeshID:    root.ID(),
+		Gateway:   c.Gateway,
+		Site:      c.Site,
+		GatewayID: trust.IDOf(root.ID(), c.Identity),
+		Recovery:  secret,
+	}, nil
 }
 
 // newRoot returns the root CA of a new mesh. authorities are the public keys of a multi-party root CA, if there is one.
@@ -112,39 +104,32 @@ func newRoot(genesis trust.Genesis, authorities []string, first trust.Delegation
 	return root, root.CheckTerms(&first)
 }
 
-// FirstGateway describes the first gateway of an organisation, which certifies itself. It is overlay.FirstGateway.
-type FirstGateway struct {
-	Site, Gateway string
-	Prefixes      []netip.Prefix
-	Closed        bool // the organisation starts with a signed policy that has the boundary policy.Closed
-}
+func firstName(f meshtypes.FirstGateway) string { return cmp.Or(f.Gateway, "gw-"+f.Site) }
 
-func (f FirstGateway) name() string { return cmp.Or(f.Gateway, "gw-"+f.Site) }
-
-// Check reports all that is wrong with the first gateway of o, before anything is written.
-func (f FirstGateway) Check(root *trust.Root, o Organisation) error {
-	errs := []error{o.checkInside(f.Site, f.Prefixes), wire.CheckName(f.Site), wire.CheckName(f.name())}
+// CheckFirst reports all that is wrong with the first gateway of o, before anything is written.
+func CheckFirst(f meshtypes.FirstGateway, root *trust.Root, o meshtypes.Organisation) error {
+	errs := []error{checkInside(o, f.Site, f.Prefixes), wire.CheckName(f.Site), wire.CheckName(firstName(f))}
 	for _, p := range f.Prefixes {
 		errs = append(errs, trust.CheckGrant(p, trust.OverlayBlock(root.ID())))
 	}
 	return errors.Join(errs...)
 }
 
-// Certify generates the gateway's keys and certifies them with a new issuing key. It stores the ledger, and returns
+// CertifyFirst generates the gateway's keys and certifies them with a new issuing key. It stores the ledger, and returns
 // the other state files for the caller to store in order.
-func (f FirstGateway) Certify(
-	cfg Config, key ed25519.PrivateKey, d *trust.Delegation, now time.Time,
+func CertifyFirst(
+	f meshtypes.FirstGateway, cfg Config, key ed25519.PrivateKey, d *trust.Delegation, now time.Time,
 ) (*trust.Certificate, []state.File, error) {
 	o := OrganisationOf(d)
 	keys, err := state.NewKeys()
-	if err := errors.Join(err, f.Check(cfg.Root, o)); err != nil {
+	if err := errors.Join(err, CheckFirst(f, cfg.Root, o)); err != nil {
 		return nil, nil, err
 	}
 	i := New(cfg, key, d, nil) // A stored ledger is not loaded: it is from an interrupted attempt, whose gateway had other keys.
 	var chain trust.Chain
 	err = i.update(now, func(*ledger) (err error) {
 		chain, err = i.certifyLocked(certifyRequest{
-			gateway:  f.name(),
+			gateway:  firstName(f),
 			site:     f.Site,
 			prefixes: f.Prefixes,
 			identity: state.PublicKey(keys.Identity),
@@ -157,7 +142,7 @@ func (f FirstGateway) Certify(
 	}
 	var document []state.File
 	if f.Closed {
-		if document, err = i.closedDocument(f.name(), now); err != nil {
+		if document, err = i.closedDocument(firstName(f), now); err != nil {
 			return nil, nil, err
 		}
 	}

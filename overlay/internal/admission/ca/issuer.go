@@ -14,6 +14,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/meshdb"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 const (
@@ -32,13 +33,13 @@ var ErrNotIssuer = errors.New("this gateway holds no issuing key")
 
 // Listener receives the outcome of Issuer.Redeem and must not call the Issuer. membership.Service implements it.
 type Listener interface {
-	TicketRedeemed(m Member, uses int) // m has Gateway, Site, Ephemeral and Leaf; uses is trust.Admission.Uses
+	TicketRedeemed(m meshtypes.Member, uses int) // m has Gateway, Site, Ephemeral and Leaf; uses is trust.Admission.Uses
 	TicketRefused(reason string)
 }
 
 // Config is what an Issuer works with. Store and Root are required.
 type Config struct {
-	Store       state.Store
+	Store       meshtypes.Store
 	Root        *trust.Root
 	Registry    Registry // nil, like the next two fields, means that nothing is known of the mesh
 	Revocations Revocations
@@ -107,7 +108,7 @@ func Load(cfg Config) (*Issuer, error) {
 }
 
 // offline locks the store of a gateway that is not running and calls f with its issuer.
-func offline[T any](store state.Store, f func(*state.Identity, *Issuer) (T, error)) (none T, err error) {
+func offline[T any](store meshtypes.Store, f func(*state.Identity, *Issuer) (T, error)) (none T, err error) {
 	unlock, err := store.Lock()
 	if err != nil {
 		return none, err

@@ -16,6 +16,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers/peerstest"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state/statetest"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 var (
@@ -39,12 +40,12 @@ type founder struct {
 	calls peerstest.Calls
 }
 
-func (f *founder) TicketRedeemed(m Member, _ int) { f.calls.Add("redeemed " + m.Gateway) }
-func (f *founder) TicketRefused(string)           { f.calls.Add("refused") }
+func (f *founder) TicketRedeemed(m meshtypes.Member, _ int) { f.calls.Add("redeemed " + m.Gateway) }
+func (f *founder) TicketRefused(string)                     { f.calls.Add("refused") }
 
 func newFounder(t testing.TB) *founder {
 	f := &founder{t: t, local: &peerstest.Local{Store: new(statetest.Store)}, now: time.Now()}
-	statetest.Must(Init(f.local.Store, InitRequest{Mesh: "planet", First: FirstGateway{Site: "one", Prefixes: prefixes("10.1.0.0/16")}, Now: time.Now}))
+	statetest.Must(Init(f.local.Store, meshtypes.InitRequest{Mesh: "planet", Site: "one", Prefixes: prefixes("10.1.0.0/16"), Now: time.Now}))
 	f.restart()
 	return f
 }
@@ -58,7 +59,7 @@ func (f *founder) restart() {
 }
 
 func (f *founder) mustTicket(site string, texts ...string) Ticket {
-	return statetest.Must(f.NewTicket(TicketRequest{Site: site, Prefixes: prefixes(texts...)}, f.local.Self, seeds, f.now))
+	return statetest.Must(f.NewTicket(meshtypes.TicketRequest{Site: site, Prefixes: prefixes(texts...)}, f.local.Self, seeds, f.now))
 }
 
 func (f *founder) ask(ticket Ticket, keys state.Keys) *trust.EnrolReply {
@@ -105,7 +106,9 @@ func TestCancelledExpiredAndBoundTicketsAreRefused(t *testing.T) {
 	}
 
 	keys := newKeys()
-	bound := statetest.Must(f.NewTicket(TicketRequest{Site: "two", For: FormatPublicKey(state.PublicKey(keys.Identity))}, f.local.Self, seeds, f.now))
+	bound := statetest.Must(f.NewTicket(meshtypes.TicketRequest{
+		Site: "two", For: FormatPublicKey(state.PublicKey(keys.Identity)),
+	}, f.local.Self, seeds, f.now))
 	unbound := *bound.Parsed
 	unbound.Bound = trust.IdentityKey{}
 	f.wantStatus("bound to another key", Ticket{Parsed: &unbound}, newKeys(), trust.EnrolRefused)
@@ -124,8 +127,8 @@ func TestIssuerRefusesPrefixesOfOtherSitesTicketsAndRecords(t *testing.T) {
 	}
 	f.local.Add(statetest.Must(r.Sign(f.local.Self.Mesh, keys.Identity)))
 	for name, prefix := range map[string]string{"own site": "10.1.2.0/24", "open ticket": "10.0.0.0/14", "record alone": "10.3.0.0/16"} {
-		_, err := f.NewTicket(TicketRequest{Site: "four", Prefixes: prefixes(prefix)}, f.local.Self, seeds, f.now)
-		if _, overlaps := errors.AsType[*OverlapError](err); !overlaps {
+		_, err := f.NewTicket(meshtypes.TicketRequest{Site: "four", Prefixes: prefixes(prefix)}, f.local.Self, seeds, f.now)
+		if _, overlaps := errors.AsType[*meshtypes.OverlapError](err); !overlaps {
 			t.Errorf("%s, %s: got %v, want an *OverlapError", name, prefix, err)
 		}
 	}
@@ -139,7 +142,7 @@ func TestIssuerRefusesPrefixesOfOtherSitesTicketsAndRecords(t *testing.T) {
 func TestRenewalHasTheNextGenerationAndFollowsTheLedger(t *testing.T) {
 	f := newFounder(t)
 	_, chain := f.redeem(f.mustTicket("two", "10.2.0.0/16"), newKeys())
-	if _, _, err := f.Widen(WidenRequest{Gateway: "gw-two", Prefixes: prefixes("10.22.0.0/16")}, f.now); err != nil {
+	if _, _, err := f.Widen(meshtypes.WidenRequest{Gateway: "gw-two", Prefixes: prefixes("10.22.0.0/16")}, f.now); err != nil {
 		t.Fatal(err)
 	}
 	next := statetest.Must(f.Renew(chain, f.now.Add(CertificateLifetime/2)))
@@ -149,7 +152,7 @@ func TestRenewalHasTheNextGenerationAndFollowsTheLedger(t *testing.T) {
 	if got, want := next.Certificate.Prefixes(), prefixes("10.2.0.0/16", "10.22.0.0/16"); !slices.Equal(got, want) {
 		t.Errorf("grants %v, want %v", got, want)
 	}
-	if _, _, err := f.Narrow(WidenRequest{Gateway: "gw-two", Prefixes: two}); err != nil {
+	if _, _, err := f.Narrow(meshtypes.WidenRequest{Gateway: "gw-two", Prefixes: two}); err != nil {
 		t.Fatal(err)
 	}
 	if got, want := f.NextGrants(next.Certificate), prefixes("10.22.0.0/16"); !slices.Equal(got, want) {
@@ -164,14 +167,14 @@ func TestRepeatedGrantReportsAConflictFromAPartition(t *testing.T) {
 	f := newFounder(t)
 	f.redeem(f.mustTicket("two", "10.2.0.0/16"), newKeys())
 	f.redeem(f.mustTicket("three", "10.3.0.0/16"), newKeys())
-	other, later := f.second(), WidenRequest{Gateway: "gw-three", Prefixes: prefixes("10.22.0.0/16")}
+	other, later := f.second(), meshtypes.WidenRequest{Gateway: "gw-three", Prefixes: prefixes("10.22.0.0/16")}
 	pull(other, f.Issuer, FirstPage)
-	mustChange(f.Widen(WidenRequest{Gateway: "gw-two", Prefixes: later.Prefixes}, f.now))
+	mustChange(f.Widen(meshtypes.WidenRequest{Gateway: "gw-two", Prefixes: later.Prefixes}, f.now))
 	mustChange(other.Widen(later, f.now.Add(time.Minute)))
 	mustChange(other.Widen(later, f.now.Add(time.Minute))) // no conflict is known yet
 	pull(other, f.Issuer, FirstPage)
 	_, _, err := other.Widen(later, f.now.Add(time.Minute))
-	if e, ok := errors.AsType[*OverlapError](err); !ok || e.Site != "two" {
+	if e, ok := errors.AsType[*meshtypes.OverlapError](err); !ok || e.Site != "two" {
 		t.Errorf("got %v, want an *OverlapError that names site two", err)
 	}
 }
@@ -179,8 +182,8 @@ func TestRepeatedGrantReportsAConflictFromAPartition(t *testing.T) {
 func TestFullDiskChangesNoGrantAndMakesNoTicket(t *testing.T) {
 	f := newFounder(t)
 	f.local.Store.Full.Store(true)
-	_, _, widened := f.Widen(WidenRequest{Gateway: "gw-one", Prefixes: two}, f.now)
-	_, made := f.NewTicket(TicketRequest{Site: "two"}, f.local.Self, seeds, f.now)
+	_, _, widened := f.Widen(meshtypes.WidenRequest{Gateway: "gw-one", Prefixes: two}, f.now)
+	_, made := f.NewTicket(meshtypes.TicketRequest{Site: "two"}, f.local.Self, seeds, f.now)
 	if !errors.Is(widened, syscall.ENOSPC) || !errors.Is(made, syscall.ENOSPC) {
 		t.Errorf("Widen: %v, NewTicket: %v, want ENOSPC from both", widened, made)
 	}
@@ -202,7 +205,8 @@ func TestMergedPageReservesNamesAndPrefixes(t *testing.T) {
 	if got := other.Members(); len(got) != 2 || got[0].Gateway != "gw-one" || got[1].Gateway != "gw-two" {
 		t.Errorf("members %+v, want gw-one and gw-two", got)
 	}
-	if _, err := other.NewTicket(TicketRequest{Site: "four", Prefixes: prefixes("10.3.0.0/24")}, f.local.Self, seeds, f.now); err == nil {
+	if _, err := other.NewTicket(meshtypes.TicketRequest{Site: "four", Prefixes: prefixes("10.3.0.0/24")}, f.local.Self, seeds,
+		f.now); err == nil {
 		t.Error("made a ticket for a prefix that the other issuer's open ticket reserves")
 	}
 	if _, err := other.Merge([]byte(`{"rows":{}}`)); err == nil {
@@ -223,7 +227,7 @@ func TestNextIssuingKeySharesTheLedger(t *testing.T) {
 func TestOrganisationGetsOnlyFreeNamesAndRanges(t *testing.T) {
 	f := newFounder(t)
 	request := func(name, sitePrefix, addresses string) (Ticket, error) {
-		return f.NewTicket(TicketRequest{Site: name, SitePrefix: sitePrefix, Prefixes: prefixes(addresses)}, f.local.Self, seeds, f.now)
+		return f.NewTicket(meshtypes.TicketRequest{Site: name, SitePrefix: sitePrefix, Prefixes: prefixes(addresses)}, f.local.Self, seeds, f.now)
 	}
 	f.wantStatus("organisation", statetest.Must(request("acme", "acme-", "10.64.0.0/10")), newKeys(), trust.EnrolDelegated)
 	for _, bad := range [][4]string{

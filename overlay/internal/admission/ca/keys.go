@@ -9,6 +9,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // Package overlay exports and documents these errors.
@@ -20,25 +21,16 @@ var (
 // ErrOtherKey says that a delegation is not for the key that this gateway generated for it.
 var ErrOtherKey = errors.New("it is for a key that was not made here, or is installed already")
 
-// Secret is the text of an overlay.Secret: a ticket, a root CA key or a recovery secret.
-type Secret string
-
 // SecretOf encodes a signing key.
-func SecretOf(key ed25519.PrivateKey) Secret {
-	return Secret(base64.RawURLEncoding.EncodeToString(key.Seed()))
+func SecretOf(key ed25519.PrivateKey) meshtypes.Secret {
+	return meshtypes.NewSecret(base64.RawURLEncoding.EncodeToString(key.Seed()))
 }
 
-// Format keeps the text out of every fmt verb.
-func (Secret) Format(f fmt.State, _ rune) { _, _ = f.Write([]byte("[redacted]")) }
-
-// MarshalText keeps the text out of JSON and of package slog.
-func (Secret) MarshalText() ([]byte, error) { return []byte("[redacted]"), nil }
-
-// SigningKey decodes the result of SecretOf.
-func (s Secret) SigningKey() (ed25519.PrivateKey, error) {
-	seed, err := base64.RawURLEncoding.DecodeString(string(s))
+// SigningKeyOf decodes the result of SecretOf.
+func SigningKeyOf(s meshtypes.Secret) (ed25519.PrivateKey, error) {
+	seed, err := base64.RawURLEncoding.DecodeString(s.Reveal())
 	if err != nil || len(seed) != ed25519.SeedSize {
-		return nil, fmt.Errorf(`%w: it has %d characters, want 43 letters, digits, "-" or "_"`, ErrRecoverySecret, len(s))
+		return nil, fmt.Errorf(`%w: it has %d characters, want 43 letters, digits, "-" or "_"`, ErrRecoverySecret, len(s.Reveal()))
 	}
 	return ed25519.NewKeyFromSeed(seed), nil
 }
@@ -59,7 +51,7 @@ func ParsePublicKey(text string) (trust.IdentityKey, error) {
 }
 
 // LoadRootKey returns ErrNoRootKey unless the store has the key of the current root CA.
-func LoadRootKey(store state.Store, root *trust.Root) (ed25519.PrivateKey, error) {
+func LoadRootKey(store meshtypes.Store, root *trust.Root) (ed25519.PrivateKey, error) {
 	key, err := state.LoadSigningKey(store, state.FileAuthority)
 	missing := errors.Is(err, fs.ErrNotExist)
 	replaced := err == nil && !root.IsAuthority(state.PublicKey(key))

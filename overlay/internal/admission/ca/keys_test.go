@@ -6,10 +6,12 @@ import (
 	"log/slog"
 	"strings"
 	"testing"
+
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 func TestSecretIsNeverPrinted(t *testing.T) {
-	holder := struct{ S Secret }{"hunter2"}
+	holder := struct{ S meshtypes.Secret }{meshtypes.NewSecret("hunter2")}
 	var out bytes.Buffer
 	fmt.Fprintf(&out, "%v %#v %s %q", holder, holder, holder.S, holder.S)
 	slog.New(slog.NewJSONHandler(&out, nil)).Info("json", "secret", holder.S, "holder", holder)

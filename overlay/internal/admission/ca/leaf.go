@@ -9,6 +9,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // renewLeaf is RenewAs for a leaf. Ten thousand leaves renew 33 times a second, which is too often to save the ledger.
@@ -49,10 +50,11 @@ func (i *Issuer) withLeasedLeaf(members []Member, name string) []Member {
 		hasTicket := t != nil && !t.Cancelled
 		isLiveLeaf := s.Leaf && hasTicket && !i.ledger.members.rows[s.Identity].ended()
 		if isLiveLeaf && !slices.ContainsFunc(members, func(m Member) bool { return m.Identity == identity }) {
-			members = append(members, Member{
-				Gateway: name, Site: t.Site, ID: trust.IDOf(i.cfg.Root.ID(), identity).String(), Identity: identity,
+			leaf := meshtypes.Member{
+				Gateway: name, Site: t.Site, ID: trust.IDOf(i.cfg.Root.ID(), identity).String(),
 				NotAfter: latest(s.Until, i.ledger.unsavedUntil), Ephemeral: true, Leaf: true,
-			})
+			}
+			members = append(members, Member{Member: leaf, Identity: identity})
 		}
 	}
 	return members

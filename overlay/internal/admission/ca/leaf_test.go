@@ -12,10 +12,11 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state/statetest"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
-func leafTicket(pool string) TicketRequest {
-	return TicketRequest{Site: "app", Uses: trust.UnlimitedUses, Leaf: true, Pool: netip.MustParsePrefix(pool)}
+func leafTicket(pool string) meshtypes.TicketRequest {
+	return meshtypes.TicketRequest{Site: "app", Uses: trust.UnlimitedUses, Leaf: true, Pool: netip.MustParsePrefix(pool)}
 }
 
 func TestRenewalsOfLeavesWriteOnceAMinuteAndOutlastARestart(t *testing.T) {
@@ -95,8 +96,9 @@ func TestRecordOfALeafHoldsItsAddressWhenTheLeasesAreDamaged(t *testing.T) {
 		f.redeem(ticket, statetest.Must(state.NewKeys()))
 	}
 	f.wantWarning("issuer.leaves") // the new file lacks the lost leases too
-	var overlap *OverlapError
-	if _, err := f.NewTicket(TicketRequest{Site: "two", Prefixes: first.chain.Certificate.Prefixes()}, f.local.Self, seeds, f.now); !errors.As(err, &overlap) {
+	var overlap *meshtypes.OverlapError
+	if _, err := f.NewTicket(meshtypes.TicketRequest{Site: "two", Prefixes: first.chain.Certificate.Prefixes()}, f.local.Self, seeds,
+		f.now); !errors.As(err, &overlap) {
 		t.Errorf("a ticket for the address of a leaf: %v", err)
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 const (
@@ -51,7 +52,7 @@ func newLeafLeases(all []lease) *leafLeases {
 
 // loadLeafLeases reads fileLeaves. A damaged file counts as empty and only causes a warning, because running leaves have
 // records, and get a lease again when they renew.
-func (l *ledger) loadLeafLeases(store state.Store) error {
+func (l *ledger) loadLeafLeases(store meshtypes.Store) error {
 	var all []lease
 	err := state.LoadJSON(store, fileLeaves, &all)
 	if errors.Is(err, state.ErrCorrupt) {

@@ -14,13 +14,14 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state/statetest"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // leaseTime is how long an ephemeral member holds its name and address without a renewal, and a second more.
 const leaseTime = EphemeralLifetime + trust.EphemeralTolerance + time.Second
 
-func ci(uses int, pool string) TicketRequest {
-	return TicketRequest{Site: "ci", Uses: uses, Ephemeral: true, Pool: netip.MustParsePrefix(pool)}
+func ci(uses int, pool string) meshtypes.TicketRequest {
+	return meshtypes.TicketRequest{Site: "ci", Uses: uses, Ephemeral: true, Pool: netip.MustParsePrefix(pool)}
 }
 
 // followClock makes the registry and the issuer go by f.now.
@@ -30,7 +31,7 @@ func (f *founder) followClock() *founder {
 	return f
 }
 
-func (f *founder) ticketFor(req TicketRequest) Ticket {
+func (f *founder) ticketFor(req meshtypes.TicketRequest) Ticket {
 	return statetest.Must(f.NewTicket(req, f.local.Self, seeds, f.now))
 }
 
@@ -136,7 +137,8 @@ func TestAddressIsReusedOnlyWhenNoValidCertificateHasIt(t *testing.T) {
 
 func TestStolenTicketYieldsNothingOutsideItsPool(t *testing.T) {
 	f := newFounder(t).followClock()
-	namesake := f.wantJoin(f.ticketFor(TicketRequest{Site: "ci", Gateway: "ci-1", Prefixes: prefixes("10.200.0.2/32")}), "ci-1 [10.200.0.2/32]")
+	namesake := f.wantJoin(f.ticketFor(meshtypes.TicketRequest{Site: "ci", Gateway: "ci-1", Prefixes: prefixes("10.200.0.2/32")}),
+		"ci-1 [10.200.0.2/32]")
 	ticket := f.ticketFor(ci(trust.UnlimitedUses, "10.200.0.0/24"))
 	f.wantStatus("with the keys of a member", ticket, namesake.keys, trust.EnrolRefused)
 
@@ -155,7 +157,7 @@ func TestStolenTicketYieldsNothingOutsideItsPool(t *testing.T) {
 		f.elapse(EphemeralLifetime/2, true)
 		thief.chain = statetest.Must(f.Renew(thief.chain, f.now))
 	}
-	wider := func(r *record.Record) { r.Routes = []record.Route{{Prefix: netip.MustParsePrefix("10.200.0.0/24")}} }
+	wider := func(r *record.Record) { r.Routes = []meshtypes.Route{{Prefix: netip.MustParsePrefix("10.200.0.0/24")}} }
 	if err := f.announce(thief, wider); !errors.Is(err, trust.ErrGrant) {
 		t.Errorf("a route for the pool: %v", err)
 	}
@@ -210,7 +212,7 @@ func TestRestoredIssuerCountsTheUsesOfRunningMembers(t *testing.T) {
 
 func TestEachTermOfATicketWorksAlone(t *testing.T) {
 	f := newFounder(t).followClock()
-	routers := f.ticketFor(TicketRequest{Site: "two", Gateway: "router", Prefixes: two, Uses: 3})
+	routers := f.ticketFor(meshtypes.TicketRequest{Site: "two", Gateway: "router", Prefixes: two, Uses: 3})
 	r := f.wantJoin(routers, "router-1 [10.2.0.0/16]")
 	f.wantJoin(routers, "router-2 [10.2.0.0/16]")
 	statetest.Must(f.CancelTicket(f.Tickets()[0].ID))
@@ -220,16 +222,17 @@ func TestEachTermOfATicketWorksAlone(t *testing.T) {
 		t.Errorf("a permanent member of a cancelled ticket: %v", err)
 	}
 
-	job := f.ticketFor(TicketRequest{Site: "job", Ephemeral: true})
+	job := f.ticketFor(meshtypes.TicketRequest{Site: "job", Ephemeral: true})
 	f.wantJoin(job, "gw-job []")
 	f.wantNoJoin("a second job", job, trust.EnrolUsed)
 
-	pool := TicketRequest{Site: "laptops", Pool: netip.MustParsePrefix("10.9.0.0/24")}
+	pool := meshtypes.TicketRequest{Site: "laptops", Pool: netip.MustParsePrefix("10.9.0.0/24")}
 	laptop := f.wantJoin(f.ticketFor(pool), "gw-laptops [10.9.0.1/32]")
 	statetest.Must(0, f.announce(laptop, runs))
 	f.elapse(24*time.Hour, true)
 	f.wantJoin(f.ticketFor(pool), "gw-laptops-2 [10.9.0.2/32]")
-	successor := f.wantJoin(f.ticketFor(TicketRequest{Site: "laptops", Gateway: "gw-laptops", Prefixes: prefixes("10.9.0.1/32")}), "gw-laptops [10.9.0.1/32]")
+	successor := f.wantJoin(f.ticketFor(meshtypes.TicketRequest{Site: "laptops", Gateway: "gw-laptops", Prefixes: prefixes("10.9.0.1/32")}),
+		"gw-laptops [10.9.0.1/32]")
 	if c := statetest.Must(f.Renew(successor.chain, f.now)).Certificate; c.Address.String() != "10.9.0.1/32" || c.Ephemeral {
 		t.Errorf("certificate after a replacement and a renewal: %+v", c)
 	}
@@ -239,7 +242,7 @@ func TestTicketThatCannotWorkIsRefused(t *testing.T) {
 	f := newFounder(t).followClock()
 	pool := netip.MustParsePrefix("10.9.0.0/30")
 	f.ticketFor(ci(5, "10.200.0.0/24"))
-	for want, req := range map[string]TicketRequest{
+	for want, req := range map[string]meshtypes.TicketRequest{
 		`site: malformed: name "Two"`:      {Site: "Two"},
 		`gateway: malformed: name "a_b"`:   {Site: "two", Gateway: "a_b"},
 		"want 1 to 63 characters":          {Site: "two", Gateway: strings.Repeat("a", 60), Uses: 2},
@@ -259,8 +262,9 @@ func TestTicketThatCannotWorkIsRefused(t *testing.T) {
 			t.Errorf("%+v: %v, want ErrTicketRequest with %q", req, err, want)
 		}
 	}
-	for _, req := range []TicketRequest{{Site: "two", Pool: netip.MustParsePrefix("10.1.2.0/24")}, {Site: "two", Prefixes: prefixes("10.200.0.9/32")}} {
-		if _, err := f.NewTicket(req, f.local.Self, seeds, f.now); !errors.As(err, new(*OverlapError)) {
+	for _, req := range []meshtypes.TicketRequest{{Site: "two", Pool: netip.MustParsePrefix("10.1.2.0/24")},
+		{Site: "two", Prefixes: prefixes("10.200.0.9/32")}} {
+		if _, err := f.NewTicket(req, f.local.Self, seeds, f.now); !errors.As(err, new(*meshtypes.OverlapError)) {
 			t.Errorf("%+v: %v, want an overlap", req, err)
 		}
 	}

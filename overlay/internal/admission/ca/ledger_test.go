@@ -15,6 +15,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state/statetest"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 const day = 24 * time.Hour
@@ -46,7 +47,7 @@ func randomRows(r *rand.Rand) rows {
 		out.Organisations[name()] = organisation{name(), []netip.Prefix{prefix()}}
 		out.RemovedNames[name()] = removedName{uint64(small()), at()}
 		out.Carried[name()] = small() == 0
-		pool := declared.SitePool{Site: name(), Pool: declared.Pool{Name: name()}}
+		pool := declared.SitePool{Site: name(), DeclaredPool: meshtypes.DeclaredPool{Name: name()}}
 		out.Pools[pool.String()] = poolRow{pool, int64(small()), small() == 0}
 		lines := declared.Organisation{ACL: name()}.Lines()
 		author := declared.Author{Copy: declared.Copy{Name: name()}, Lines: declared.IDs(lines)}
@@ -83,7 +84,7 @@ func TestLedgerFileLosesAndAddsNothing(t *testing.T) {
 	f := newFounder(t)
 	_, chain := f.redeem(f.mustTicket("two", "10.2.0.0/16", "10.22.0.0/16"), newKeys())
 	statetest.Must(f.RenewAs(chain, state.PublicKey(newKeys().Identity), f.now))
-	_, _, err := f.Narrow(WidenRequest{Gateway: "gw-two", Prefixes: two})
+	_, _, err := f.Narrow(meshtypes.WidenRequest{Gateway: "gw-two", Prefixes: two})
 	f.redeem(f.mustTicket("three", "10.3.0.0/16"), newKeys())
 	f.mustRemove("three")
 	statetest.Must(f.CancelTicket(fmt.Sprintf("%x", f.mustTicket("four").Parsed.ID)))
@@ -169,7 +170,9 @@ func TestOldKeyIsRenewedUntilTheNewOneIsShown(t *testing.T) {
 func TestReplacedMachineIsRenewedUntilItsSuccessorRuns(t *testing.T) {
 	f := newFounder(t)
 	_, old := f.redeem(f.mustTicket("two", "10.2.0.0/16"), newKeys())
-	_, next := f.redeem(statetest.Must(f.NewTicket(TicketRequest{Site: "two", Gateway: "gw-two", Prefixes: two}, f.local.Self, seeds, f.now)), newKeys())
+	_, next := f.redeem(statetest.Must(f.NewTicket(meshtypes.TicketRequest{
+		Site: "two", Gateway: "gw-two", Prefixes: two,
+	}, f.local.Self, seeds, f.now)), newKeys())
 	if _, err := f.Renew(old, f.now); err == nil {
 		t.Error("renewed before it is due")
 	}
@@ -223,7 +226,7 @@ func TestTombstoneIsPrunedOnlyWhenNoIssuerCanRenewItsMember(t *testing.T) {
 func TestWithdrawalOutlastsAPartitionBetweenIssuers(t *testing.T) {
 	f := newFounder(t)
 	_, chain := f.redeem(f.mustTicket("two", "10.2.0.0/16", "10.22.0.0/16"), newKeys())
-	if _, _, err := f.Narrow(WidenRequest{Gateway: "gw-two", Prefixes: two}); err != nil {
+	if _, _, err := f.Narrow(meshtypes.WidenRequest{Gateway: "gw-two", Prefixes: two}); err != nil {
 		t.Fatal(err)
 	}
 	otherIssuerValidFor := func(d time.Duration) {
@@ -246,14 +249,14 @@ func TestWithdrawalOutlastsAPartitionBetweenIssuers(t *testing.T) {
 func TestLaterCertificateCorrectsTheGrantsOfABackup(t *testing.T) {
 	f := newFounder(t)
 	_, chain := f.redeem(f.mustTicket("two", "10.2.0.0/16", "10.22.0.0/16"), newKeys())
-	change := func(_ GrantChange, _ trust.IdentityKey, err error) {
+	change := func(_ meshtypes.Widened, _ trust.IdentityKey, err error) {
 		chain = statetest.Must(f.Renew(statetest.Must(chain, err), f.now))
 	}
-	change(f.Narrow(WidenRequest{Gateway: "gw-two", Prefixes: two}))
+	change(f.Narrow(meshtypes.WidenRequest{Gateway: "gw-two", Prefixes: two}))
 	backup := f.second()
 	pull(backup, f.Issuer, FirstPage)
-	change(f.Widen(WidenRequest{Gateway: "gw-two", Prefixes: two}, f.now))
-	change(f.Narrow(WidenRequest{Gateway: "gw-two", Prefixes: prefixes("10.22.0.0/16")}))
+	change(f.Widen(meshtypes.WidenRequest{Gateway: "gw-two", Prefixes: two}, f.now))
+	change(f.Narrow(meshtypes.WidenRequest{Gateway: "gw-two", Prefixes: prefixes("10.22.0.0/16")}))
 	if got := statetest.Must(backup.Renew(chain, f.now)).Certificate.Prefixes(); len(got) != 1 || got[0] != two[0] {
 		t.Errorf("grants %v, want %v", got, two)
 	}
@@ -294,7 +297,8 @@ func TestLimitWarnsThenStopsTicketsButNotRemovals(t *testing.T) {
 		t.Errorf("at four fifths: warnings %q, refusal %v", warnings, f.checkCapacityLocked(f.now))
 	}
 	fill(trust.RevocationQuota * 3 / 4)
-	if _, err := f.NewTicket(TicketRequest{Site: "two"}, f.local.Self, seeds, f.now); err == nil || !strings.Contains(err.Error(), "limit") {
+	if _, err := f.NewTicket(meshtypes.TicketRequest{Site: "two"}, f.local.Self, seeds, f.now); err == nil ||
+		!strings.Contains(err.Error(), "limit") {
 		t.Errorf("ticket at the limit: %v", err)
 	}
 	f.mustRemove("job7")

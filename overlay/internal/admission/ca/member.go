@@ -2,27 +2,42 @@ package ca
 
 import (
 	"cmp"
-	"net/netip"
 	"slices"
-	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
-// Member is a certified gateway. overlay.Member documents the fields that it shares.
+// Member is a certified gateway with its keys.
 type Member struct {
-	Gateway, Site, ID string
-	Prefixes          []netip.Prefix
-	Roles             Roles
-	Issuer            bool
-	NotAfter          time.Time
-	Ephemeral, Leaf   bool
+	meshtypes.Member
 
 	Identity   trust.IdentityKey
 	Origin     trust.IdentityKey // as in certificates
 	generation uint64            // the highest known generation; orders the machines with one name
 	ticket     [16]byte          // the ticket of the certificate; zero if the member has no record
+}
+
+// memberOf describes the holder of a certificate, except for ID and Issuer.
+func memberOf(c *trust.Certificate) meshtypes.Member {
+	roles := RolesOf(c)
+	return meshtypes.Member{
+		Gateway: c.Gateway, Site: c.Site, Prefixes: c.Prefixes(), NotAfter: c.NotAfter, Ephemeral: c.Ephemeral, Leaf: c.Leaf,
+		Relay: roles.Relay, Exit: roles.Exit, Domains: roles.Domains,
+	}
+}
+
+// WithoutKeys returns members as programs and operators see them.
+func WithoutKeys(members []Member) []meshtypes.Member {
+	if members == nil {
+		return nil
+	}
+	out := make([]meshtypes.Member, len(members))
+	for n, m := range members {
+		out[n] = m.Member
+	}
+	return out
 }
 
 // Members returns the gateways of the ledger and those known only from their records. A gateway that was replaced
@@ -46,10 +61,12 @@ func (i *Issuer) membersLocked() []Member {
 		}
 		successorWaits := !holder.Ran && holder.succeeds(m)
 		if holder == m || successorWaits {
-			all[origin] = Member{
-				Gateway: m.Gateway, Site: m.Site, Prefixes: m.prefixes(), Roles: rolesIn(i.nextRolesLocked(m)), Issuer: m.Issued == l.term,
-				Identity: trust.IdentityKey(m.Identity), generation: m.Generation,
+			roles := rolesIn(i.nextRolesLocked(m))
+			listed := meshtypes.Member{
+				Gateway: m.Gateway, Site: m.Site, Prefixes: m.prefixes(), Issuer: m.Issued == l.term,
+				Relay: roles.Relay, Exit: roles.Exit, Domains: roles.Domains,
 			}
+			all[origin] = Member{Member: listed, Identity: trust.IdentityKey(m.Identity), generation: m.Generation}
 		}
 	}
 	for _, r := range i.unrevokedRecords() {
@@ -59,19 +76,10 @@ func (i *Issuer) membersLocked() []Member {
 		}
 		if r.Chain.Delegation.SameOrganisation(i.delegation) && !l.members.rows[originOf(c)].removed() {
 			stored := all[originOf(c)]
-			all[originOf(c)] = Member{
-				Gateway:    c.Gateway,
-				Site:       c.Site,
-				Prefixes:   cidr.Normalize(slices.Concat(stored.Prefixes, c.Prefixes())),
-				Roles:      RolesOf(c),
-				NotAfter:   c.NotAfter,
-				Issuer:     r.Issues || stored.Issuer,
-				Identity:   c.Identity,
-				generation: max(stored.generation, c.Generation),
-				Ephemeral:  c.Ephemeral,
-				Leaf:       c.Leaf,
-				ticket:     c.Ticket,
-			}
+			m := Member{Member: memberOf(c), Identity: c.Identity, generation: max(stored.generation, c.Generation), ticket: c.Ticket}
+			m.Prefixes = cidr.Normalize(slices.Concat(stored.Prefixes, m.Prefixes))
+			m.Issuer = r.Issues || stored.Issuer
+			all[originOf(c)] = m
 		}
 	}
 	out := make([]Member, 0, len(all))

@@ -12,43 +12,35 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // ErrOrganisationRevoked says that a name cannot be used again.
 var ErrOrganisationRevoked = errors.New("an organisation of this name was removed; choose another name")
 
-// Organisation is a part of the mesh with its own issuers, and the constraints on what those issuers may certify.
-// For example, the organisation acme may certify only sites whose names begin with "acme-", and prefixes in 10.20.0.0/16.
-// The site names and ranges of two organisations must not overlap. An empty Name stands for the unconstrained founder.
-// The type is overlay.Organisation.
-type Organisation struct {
-	Name       string
-	SitePrefix string
-	Ranges     []netip.Prefix
-	Relay      bool
-}
-
 // unconstrained returns the founder's organisation.
-func unconstrained() Organisation {
-	return Organisation{Ranges: []netip.Prefix{netip.MustParsePrefix("0.0.0.0/0"), netip.MustParsePrefix("::/0")}, Relay: true}
+func unconstrained() meshtypes.Organisation {
+	return meshtypes.Organisation{Ranges: []netip.Prefix{netip.MustParsePrefix("0.0.0.0/0"), netip.MustParsePrefix("::/0")}, Relay: true}
 }
 
 // OrganisationOf returns the constraints of a delegation.
-func OrganisationOf(d *trust.Delegation) Organisation {
-	return Organisation{d.Organisation, d.SitePrefix, cidr.Sorted(d.Ranges), d.Permissions&trust.MayRelay != 0}
+func OrganisationOf(d *trust.Delegation) meshtypes.Organisation {
+	return meshtypes.Organisation{
+		Name: d.Organisation, SitePrefix: d.SitePrefix, Ranges: cidr.Sorted(d.Ranges), Relay: d.Permissions&trust.MayRelay != 0,
+	}
 }
 
 // Successor returns the constraints for a further issuer of the organisation of d. The constraints of the founder's organisation
 // are not taken from d, because an attacker with a stolen root CA key may have signed d.
-func Successor(d *trust.Delegation) Organisation {
+func Successor(d *trust.Delegation) meshtypes.Organisation {
 	if d.Organisation == "" {
 		return unconstrained()
 	}
 	return OrganisationOf(d)
 }
 
-// Delegation returns the unsigned delegation of an issuing key.
-func (o Organisation) Delegation(key [32]byte, epoch uint32, now time.Time) trust.Delegation {
+// DelegationOf returns the unsigned delegation of an issuing key.
+func DelegationOf(o meshtypes.Organisation, key [32]byte, epoch uint32, now time.Time) trust.Delegation {
 	d := trust.Delegation{
 		Kind:         trust.KindIssuer,
 		Number:       trust.NumberOf(o.Name),
@@ -70,7 +62,7 @@ func (o Organisation) Delegation(key [32]byte, epoch uint32, now time.Time) trus
 }
 
 // checkInside refuses a site of o that violates its constraints.
-func (o Organisation) checkInside(site string, prefixes []netip.Prefix) error {
+func checkInside(o meshtypes.Organisation, site string, prefixes []netip.Prefix) error {
 	if !strings.HasPrefix(site, o.SitePrefix) {
 		return fmt.Errorf("site %q: those of organisation %s begin with %q", site, o.Name, o.SitePrefix)
 	}
@@ -81,7 +73,7 @@ func (o Organisation) checkInside(site string, prefixes []netip.Prefix) error {
 }
 
 // checkOutside takes a site that does not belong to o, and refuses that site if it uses names or addresses of o.
-func (o Organisation) checkOutside(site string, prefixes []netip.Prefix) error {
+func checkOutside(o meshtypes.Organisation, site string, prefixes []netip.Prefix) error {
 	if o.Name == "" { // The founder's ranges cover all addresses, but reserve none.
 		return nil
 	}
@@ -95,7 +87,7 @@ func (o Organisation) checkOutside(site string, prefixes []netip.Prefix) error {
 }
 
 // checkDisjoint refuses another organisation that shares its name, site names or addresses with o.
-func (o Organisation) checkDisjoint(other Organisation) error {
+func checkDisjoint(o, other meshtypes.Organisation) error {
 	if other.Name == "" {
 		return nil
 	}
@@ -104,19 +96,19 @@ func (o Organisation) checkDisjoint(other Organisation) error {
 	}
 	// The site prefix plus "*" stands for any site of an organisation. Either site prefix may begin with the other,
 	// so the names are checked in both directions.
-	if err := other.checkOutside(o.SitePrefix+"*", o.Ranges); err != nil {
+	if err := checkOutside(other, o.SitePrefix+"*", o.Ranges); err != nil {
 		return err
 	}
-	return o.checkOutside(other.SitePrefix+"*", nil)
+	return checkOutside(o, other.SitePrefix+"*", nil)
 }
 
 // CheckFree returns an error if the gateways of the records, or their organisations, use names or addresses of o.
-func (o Organisation) CheckFree(records []*record.Record) error {
+func CheckFree(o meshtypes.Organisation, records []*record.Record) error {
 	for _, r := range records {
-		if err := o.checkDisjoint(OrganisationOf(r.Chain.Delegation)); err != nil {
+		if err := checkDisjoint(o, OrganisationOf(r.Chain.Delegation)); err != nil {
 			return err
 		}
-		if err := o.checkOutside(r.Chain.Certificate.Site, r.Chain.Certificate.Prefixes()); err != nil {
+		if err := checkOutside(o, r.Chain.Certificate.Site, r.Chain.Certificate.Prefixes()); err != nil {
 			return err
 		}
 	}
@@ -130,20 +122,20 @@ func AnyChain(d trust.Delegation) trust.Chain {
 }
 
 // organisationRevoked reports whether a revocation covers all certificates of an organisation under the current root CA key.
-func (i *Issuer) organisationRevoked(o Organisation) bool {
+func (i *Issuer) organisationRevoked(o meshtypes.Organisation) bool {
 	var anyKey [32]byte // The revocation of an organisation does not depend on the issuing key or on the time.
-	return i.revoked(AnyChain(o.Delegation(anyKey, i.cfg.Root.Epoch(), time.Time{})))
+	return i.revoked(AnyChain(DelegationOf(o, anyKey, i.cfg.Root.Epoch(), time.Time{})))
 }
 
-func (t *ledgerTicket) organisation() Organisation {
-	return Organisation{t.Site, t.SitePrefix, t.Prefixes, t.Relay}
+func (t *ledgerTicket) organisation() meshtypes.Organisation {
+	return meshtypes.Organisation{Name: t.Site, SitePrefix: t.SitePrefix, Ranges: t.Prefixes, Relay: t.Relay}
 }
 
 // otherOrganisationsLocked returns the other organisations that are not revoked, from the ledger, the open tickets and the records.
 // An organisation can appear several times. The ticket except is ignored, and may be nil.
-func (i *Issuer) otherOrganisationsLocked(except *ledgerTicket, now time.Time) (out []Organisation) {
+func (i *Issuer) otherOrganisationsLocked(except *ledgerTicket, now time.Time) (out []meshtypes.Organisation) {
 	for name, o := range i.ledger.organisations.rows {
-		out = append(out, Organisation{Name: name, SitePrefix: o.SitePrefix, Ranges: o.Ranges})
+		out = append(out, meshtypes.Organisation{Name: name, SitePrefix: o.SitePrefix, Ranges: o.Ranges})
 	}
 	for _, t := range i.ledger.tickets.rows {
 		if t != except && t.SitePrefix != "" && i.ledger.open(t, now) {
@@ -168,20 +160,20 @@ func (i *Issuer) delegateLocked(t *ledgerTicket, key [32]byte, now time.Time) (*
 	if err != nil {
 		return nil, err
 	}
-	d, err := o.Delegation(key, root.Epoch(), now).Sign(root.ID(), rootKey)
+	d, err := DelegationOf(o, key, root.Epoch(), now).Sign(root.ID(), rootKey)
 	if err != nil {
 		return nil, err
 	}
-	errs := []error{root.CheckTerms(d), o.CheckFree(i.unrevokedRecords())}
+	errs := []error{root.CheckTerms(d), CheckFree(o, i.unrevokedRecords())}
 	if i.cfg.Registry != nil && i.cfg.Revocations.OrganisationRemoved(o.Name) {
 		errs = append(errs, ErrOrganisationRevoked)
 	}
 	for _, other := range i.otherOrganisationsLocked(t, now) {
-		errs = append(errs, o.checkDisjoint(other))
+		errs = append(errs, checkDisjoint(o, other))
 	}
 	for _, origin := range i.ledger.holders() {
 		m := i.ledger.members.rows[origin]
-		errs = append(errs, o.checkOutside(m.Site, m.prefixes()))
+		errs = append(errs, checkOutside(o, m.Site, m.prefixes()))
 	}
 	if e := i.ledger.overlap(o.Name, o.Ranges, now); e != nil {
 		errs = append(errs, e)

@@ -1,39 +1,27 @@
 package ca
 
 import (
-	"fmt"
 	"net/netip"
 	"slices"
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // The gateways of one site may share prefixes, but the prefixes of different sites must not overlap. An issuer checks this
 // before it makes a ticket or adds a grant. A site holds a prefix through a member, an open ticket or a declared pool.
 // Another organisation holds its whole address ranges, and all site names that begin with its site prefix.
 
-// OverlapError says that a requested prefix overlaps a prefix of another site. It is overlay.OverlapError.
-type OverlapError struct {
-	Prefix netip.Prefix // what was requested
-	Other  netip.Prefix // what it overlaps
-	Site   string       // the site that holds Other
-}
-
-// Error names both prefixes, and the site that holds Other.
-func (e *OverlapError) Error() string {
-	return fmt.Sprintf("prefix %v overlaps %v, which site %s holds", e.Prefix, e.Other, e.Site)
-}
-
 // checkFreeLocked returns an error unless a site can get some prefixes. The site name and the prefixes must be within the
 // constraints of this issuer's organisation. No other organisation or site may hold them, according to the ledger or a record.
 func (i *Issuer) checkFreeLocked(site string, prefixes []netip.Prefix, now time.Time) error {
-	if err := OrganisationOf(i.delegation).checkInside(site, prefixes); err != nil {
+	if err := checkInside(OrganisationOf(i.delegation), site, prefixes); err != nil {
 		return err
 	}
 	for _, o := range i.otherOrganisationsLocked(nil, now) {
-		if err := o.checkOutside(site, prefixes); err != nil {
+		if err := checkOutside(o, site, prefixes); err != nil {
 			return err
 		}
 	}
@@ -60,8 +48,8 @@ func (i *Issuer) checkFreeLocked(site string, prefixes []netip.Prefix, now time.
 }
 
 // overlap returns the first conflict of prefixes with a certified gateway, an open ticket or a pool of another site.
-func (l *ledger) overlap(site string, prefixes []netip.Prefix, now time.Time) *OverlapError {
-	check := func(otherSite string, others []netip.Prefix) *OverlapError {
+func (l *ledger) overlap(site string, prefixes []netip.Prefix, now time.Time) *meshtypes.OverlapError {
+	check := func(otherSite string, others []netip.Prefix) *meshtypes.OverlapError {
 		if otherSite == site {
 			return nil
 		}
@@ -106,11 +94,11 @@ func (i *Issuer) inUseLocked(site string, p netip.Prefix, now time.Time) bool {
 }
 
 // firstOverlap returns the first conflict between the requested prefixes and the prefixes that a site holds, or nil.
-func firstOverlap(site string, held, requested []netip.Prefix) *OverlapError {
+func firstOverlap(site string, held, requested []netip.Prefix) *meshtypes.OverlapError {
 	for _, h := range held {
 		for _, r := range requested {
 			if h.Overlaps(r) {
-				return &OverlapError{Prefix: r, Other: h, Site: site}
+				return &meshtypes.OverlapError{Prefix: r, Other: h, Site: site}
 			}
 		}
 	}

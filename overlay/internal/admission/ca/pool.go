@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/declared"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // poolRow is the row of a pool that an organisation file has declared. The key of the row is SitePool.String.
@@ -50,8 +51,8 @@ func (l *ledger) setPool(p declared.SitePool, deleted bool, now time.Time) {
 }
 
 // poolOf returns the pool that stands for a reusable or ephemeral ticket in an organisation file.
-func poolOf(t TicketStatus) declared.SitePool {
-	p := declared.SitePool{Site: t.Site, Pool: declared.Pool{Name: t.Gateway, Ephemeral: t.Ephemeral, Leaf: t.Leaf}}
+func poolOf(t meshtypes.TicketStatus) declared.SitePool {
+	p := declared.SitePool{Site: t.Site, DeclaredPool: meshtypes.DeclaredPool{Name: t.Gateway, Ephemeral: t.Ephemeral, Leaf: t.Leaf}}
 	if t.Pooled {
 		p.Prefix = t.Prefixes[0]
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // replyRecords limits the records in a reply. A few are enough to start with, and anti-entropy brings the rest.
@@ -63,7 +64,7 @@ func (i *Issuer) decide(req *trust.EnrolRequest, now time.Time) (reply trust.Enr
 	case ticketSpent:
 		admitted = true
 		if c, err := trust.DecodeCertificate(reply.Certificate); err == nil {
-			i.cfg.Listener.TicketRedeemed(Member{
+			i.cfg.Listener.TicketRedeemed(meshtypes.Member{
 				Gateway:   c.Gateway,
 				Site:      c.Site,
 				Prefixes:  c.Prefixes(),
@@ -71,7 +72,7 @@ func (i *Issuer) decide(req *trust.EnrolRequest, now time.Time) (reply trust.Enr
 				Leaf:      c.Leaf,
 			}, after.Uses)
 		} else {
-			i.cfg.Listener.TicketRedeemed(Member{Gateway: after.Gateway, Site: after.Site}, after.Uses) // an organisation
+			i.cfg.Listener.TicketRedeemed(meshtypes.Member{Gateway: after.Gateway, Site: after.Site}, after.Uses) // an organisation
 		}
 	}
 	return reply, admitted

@@ -11,9 +11,10 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers/peerstest"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state/statetest"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
-func mustChange(change GrantChange, _ trust.IdentityKey, err error) GrantChange {
+func mustChange(change meshtypes.Widened, _ trust.IdentityKey, err error) meshtypes.Widened {
 	return statetest.Must(change, err)
 }
 
@@ -30,9 +31,9 @@ func (f *founder) wantRoles(when string, at *Issuer, chain trust.Chain, want str
 func TestRolesOutlastRestartReplicationRecoveryAndAnOldCertificate(t *testing.T) {
 	f := newFounder(t)
 	_, plain := f.redeem(f.mustTicket("two", "10.2.0.0/16"), newKeys())
-	all := WidenRequest{Gateway: "gw-two", Roles: Roles{Relay: true, Exit: true, Domains: []string{"Corp.Example."}}}
+	all := meshtypes.WidenRequest{Gateway: "gw-two", Roles: meshtypes.Roles{Relay: true, Exit: true, Domains: []string{"Corp.Example."}}}
 	mustChange(f.Widen(all, f.now))
-	if again := mustChange(f.Widen(all, f.now)); len(again.ChangedRoles.list()) > 0 || f.HasCurrentRoles(plain.Certificate) {
+	if again := mustChange(f.Widen(all, f.now)); len(listRoles(again.ChangedRoles)) > 0 || f.HasCurrentRoles(plain.Certificate) {
 		t.Errorf("the same request again: %+v", again)
 	}
 	f.restart()
@@ -42,7 +43,7 @@ func TestRolesOutlastRestartReplicationRecoveryAndAnOldCertificate(t *testing.T)
 	f.wantRoles("at another issuer", backup, plain, "[corp.example. exit relay]")
 	f.wantRoles("with a ledger made from records", New(f.cfg, f.key, f.delegation, []*record.Record{{Chain: granted}}), plain, "[corp.example. exit relay]")
 
-	mustChange(f.Narrow(WidenRequest{Gateway: "gw-two", Roles: Roles{Relay: true, Domains: []string{"corp.example"}}}))
+	mustChange(f.Narrow(meshtypes.WidenRequest{Gateway: "gw-two", Roles: meshtypes.Roles{Relay: true, Domains: []string{"corp.example"}}}))
 	withdrawn := f.wantRoles("with the certificate from before the withdrawal", f.Issuer, granted, "[exit]")
 	f.wantRoles("at an issuer that has missed the withdrawal", backup, withdrawn, "[exit]")
 	f.wantRoles("there, with the earlier certificate", backup, granted, "[exit]")
@@ -52,12 +53,12 @@ func TestChangesOfRolesAtPartitionedIssuersMerge(t *testing.T) {
 	f := newFounder(t)
 	_, first := f.redeem(f.mustTicket("two", "10.2.0.0/16"), newKeys())
 	_, second := f.redeem(f.mustTicket("three", "10.3.0.0/16"), newKeys())
-	mustChange(f.Widen(WidenRequest{Gateway: "gw-three", Roles: Roles{Exit: true}}, f.now))
-	other, domain := f.second(), Roles{Domains: []string{"corp.example"}}
+	mustChange(f.Widen(meshtypes.WidenRequest{Gateway: "gw-three", Roles: meshtypes.Roles{Exit: true}}, f.now))
+	other, domain := f.second(), meshtypes.Roles{Domains: []string{"corp.example"}}
 	pull(other, f.Issuer, FirstPage)
-	mustChange(f.Narrow(WidenRequest{Gateway: "gw-three", Roles: Roles{Exit: true}}))
-	mustChange(f.Widen(WidenRequest{Gateway: "gw-two", Roles: domain}, f.now))
-	mustChange(other.Widen(WidenRequest{Gateway: "gw-three", Roles: domain}, f.now.Add(time.Minute)))
+	mustChange(f.Narrow(meshtypes.WidenRequest{Gateway: "gw-three", Roles: meshtypes.Roles{Exit: true}}))
+	mustChange(f.Widen(meshtypes.WidenRequest{Gateway: "gw-two", Roles: domain}, f.now))
+	mustChange(other.Widen(meshtypes.WidenRequest{Gateway: "gw-three", Roles: domain}, f.now.Add(time.Minute)))
 	second = f.wantRoles("in the partition", other, second, "[corp.example. exit]")
 	pull(other, f.Issuer, FirstPage)
 	f.wantRoles("the earlier grant", other, first, "[corp.example.]")
@@ -67,7 +68,7 @@ func TestChangesOfRolesAtPartitionedIssuersMerge(t *testing.T) {
 func TestDomainThatCannotBeGrantedIsRefused(t *testing.T) {
 	f := newFounder(t)
 	f.redeem(f.mustTicket("two", "10.2.0.0/16"), newKeys())
-	mustChange(f.Widen(WidenRequest{Gateway: "gw-one", Roles: Roles{Domains: []string{"corp.example"}}}, f.now))
+	mustChange(f.Widen(meshtypes.WidenRequest{Gateway: "gw-one", Roles: meshtypes.Roles{Domains: []string{"corp.example"}}}, f.now))
 	many := "d0"
 	for n := range trust.MaxDomains {
 		many += fmt.Sprint(" d", n+1)
@@ -76,11 +77,12 @@ func TestDomainThatCannotBeGrantedIsRefused(t *testing.T) {
 		"planet.internal": "zone of the mesh", "two.planet.internal": "zone of the mesh",
 		".": "1 to 63 characters", "*.example": "lower-case letters", many: "at most 16",
 	} {
-		if _, _, err := f.Widen(WidenRequest{Gateway: "gw-two", Roles: Roles{Domains: strings.Fields(domains)}}, f.now); err == nil || !strings.Contains(err.Error(), want) {
+		if _, _, err := f.Widen(meshtypes.WidenRequest{Gateway: "gw-two", Roles: meshtypes.Roles{Domains: strings.Fields(domains)}},
+			f.now); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: got %v, want %q", domains, err, want)
 		}
 	}
-	mustChange(f.Widen(WidenRequest{Gateway: "gw-two", Roles: Roles{Domains: []string{"lab.corp.example"}}}, f.now))
+	mustChange(f.Widen(meshtypes.WidenRequest{Gateway: "gw-two", Roles: meshtypes.Roles{Domains: []string{"lab.corp.example"}}}, f.now))
 }
 
 func TestDomainOfAnotherOrganisationIsRefused(t *testing.T) {
@@ -104,7 +106,7 @@ func TestDomainOfAnotherOrganisationIsRefused(t *testing.T) {
 func TestTicketGrantsRoles(t *testing.T) {
 	f := newFounder(t)
 	ticket := func(site string) Ticket {
-		return f.ticketFor(TicketRequest{Site: site, Exit: true, Domains: []string{"corp.example"}})
+		return f.ticketFor(meshtypes.TicketRequest{Site: site, Exit: true, Domains: []string{"corp.example"}})
 	}
 	first, second := ticket("two"), ticket("three")
 	_, chain := f.redeem(first, newKeys())
@@ -114,7 +116,8 @@ func TestTicketGrantsRoles(t *testing.T) {
 	f.wantRoles("renewed", f.Issuer, chain, "[corp.example. exit]")
 	_, chain = f.redeem(second, newKeys())
 	f.wantRoles("a second site", f.Issuer, chain, "[corp.example. exit]")
-	if _, err := f.NewTicket(TicketRequest{Site: "ci", Ephemeral: true, Exit: true}, f.local.Self, seeds, f.now); !errors.Is(err, ErrTicketRequest) {
+	if _, err := f.NewTicket(meshtypes.TicketRequest{Site: "ci", Ephemeral: true, Exit: true}, f.local.Self, seeds, f.now); !errors.Is(err,
+		ErrTicketRequest) {
 		t.Errorf("an ephemeral exit: %v", err)
 	}
 }

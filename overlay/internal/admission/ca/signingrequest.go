@@ -11,9 +11,10 @@ import (
 	"github.com/planetmesh/planetmesh/internal/text/plaintext"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/wire"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
-// MaxSigningRequest is overlay.MaxPaper.
+// MaxSigningRequest is core.MaxPaper.
 const MaxSigningRequest = 48 << 10
 
 const pemType = "PLANETMESH CERTIFICATE"
@@ -25,11 +26,11 @@ const pemType = "PLANETMESH CERTIFICATE"
 // Only Payload is transmitted. Payload.Verify derives the other fields from it. The type is overlay.Paper.
 type SigningRequest struct {
 	Key                  string // the key that becomes an issuing key of Organisation; empty if Organisation is revoked
-	Organisation         Organisation
+	Organisation         meshtypes.Organisation
 	Until                time.Time
-	Missing              int          // how many signatures are still needed
-	Authorities, Signers []string     // all keys of a multi-party root CA, and the keys that have signed
-	Founder              Organisation // the constraints of the founder, with a multi-party root CA
+	Missing              int                    // how many signatures are still needed
+	Authorities, Signers []string               // all keys of a multi-party root CA, and the keys that have signed
+	Founder              meshtypes.Organisation // the constraints of the founder, with a multi-party root CA
 
 	Root    *trust.Root
 	Payload Payload
@@ -104,8 +105,8 @@ func (r SigningRequest) Text() string {
 }
 
 // Sign returns the request with the signature of one more root CA key.
-func (r SigningRequest) Sign(rootKey Secret) (SigningRequest, error) {
-	key, err := rootKey.SigningKey()
+func (r SigningRequest) Sign(rootKey meshtypes.Secret) (SigningRequest, error) {
+	key, err := SigningKeyOf(rootKey)
 	if err != nil || r.Root == nil {
 		return SigningRequest{}, trust.ErrNotAuthority
 	}

@@ -10,17 +10,18 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/declared"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // Difference lists the changes that make the ledger match the sites of a file. A file is declarative: a listed gateway that
 // is no member gets a ticket, a listed member gets exactly the listed grants, and what the file leaves out is removed.
 type Difference struct {
-	Cancelled    []TicketStatus
+	Cancelled    []meshtypes.TicketStatus
 	Removed      []Member
 	DeletedPools []declared.SitePool
-	Withdrawn    []declared.Gateway // the prefixes and roles that each gateway loses
-	Granted      []declared.Gateway // the prefixes and roles that each gateway gains
-	Tickets      []TicketRequest    // the tickets to be made
+	Withdrawn    []meshtypes.DeclaredGateway // the prefixes and roles that each gateway loses
+	Granted      []meshtypes.DeclaredGateway // the prefixes and roles that each gateway gains
+	Tickets      []meshtypes.TicketRequest   // the tickets to be made
 }
 
 // differ compares what the ledger admits with a SitesRequest.
@@ -35,11 +36,11 @@ type differ struct {
 // that the entries of the file keep. It then removes the other members, and cancels the other tickets.
 func (a admitted) compare(req SitesRequest) (Difference, error) {
 	d := differ{admitted: a, req: req, kept: make(map[string]bool)}
-	open := make(map[string][]TicketStatus)
+	open := make(map[string][]meshtypes.TicketStatus)
 	for _, t := range a.tickets {
 		open[t.Gateway] = append(open[t.Gateway], t)
 	}
-	sites := make(map[string]declared.Site)
+	sites := make(map[string]meshtypes.DeclaredSite)
 	for _, s := range req.Sites {
 		sites[s.Name] = s
 		for _, g := range s.Gateways {
@@ -48,7 +49,7 @@ func (a admitted) compare(req SitesRequest) (Difference, error) {
 			}
 		}
 		for _, p := range s.Pools {
-			d.comparePool(declared.SitePool{Site: s.Name, Pool: p})
+			d.comparePool(declared.SitePool{Site: s.Name, DeclaredPool: p})
 		}
 	}
 	pooled := a.poolMembers(req.Sites)
@@ -71,13 +72,13 @@ func (a admitted) compare(req SitesRequest) (Difference, error) {
 }
 
 // redeemable reports whether the issuer of a ticket is still a member after the request.
-func (d *differ) redeemable(t TicketStatus) bool {
+func (d *differ) redeemable(t meshtypes.TicketStatus) bool {
 	return !t.Orphaned && !slices.Contains(d.req.Revoked, t.Issuer)
 }
 
 // compareGateway handles one gateway of the file. For a member, it compares the grants. For any other gateway, it keeps
 // the matching tickets among open, or requests a new ticket.
-func (d *differ) compareGateway(site string, want declared.Gateway, open []TicketStatus) error {
+func (d *differ) compareGateway(site string, want meshtypes.DeclaredGateway, open []meshtypes.TicketStatus) error {
 	m, joined := d.members[want.Name]
 	if joined && !slices.Contains(d.req.Revoked, want.Name) {
 		if m.Site != site {
@@ -89,7 +90,7 @@ func (d *differ) compareGateway(site string, want declared.Gateway, open []Ticke
 	}
 	hasTicket := false
 	for _, t := range open {
-		fits := t.Site == site && want.Equal(t.declared())
+		fits := t.Site == site && declared.EqualGateways(want, declaredByTicket(t))
 		mayKeep := !joined && !d.req.NewTickets // Here a member that has joined is a revoked issuer, which gets a new ticket.
 		if fits && mayKeep && d.redeemable(t) {
 			d.kept[t.ID] = true
@@ -97,7 +98,7 @@ func (d *differ) compareGateway(site string, want declared.Gateway, open []Ticke
 		}
 	}
 	if !hasTicket {
-		d.Tickets = append(d.Tickets, TicketRequest{
+		d.Tickets = append(d.Tickets, meshtypes.TicketRequest{
 			Site: site, Gateway: want.Name, Prefixes: want.Prefixes, Relay: want.Relay, Exit: want.Exit, Domains: want.Domains,
 		})
 	}
@@ -105,15 +106,15 @@ func (d *differ) compareGateway(site string, want declared.Gateway, open []Ticke
 }
 
 // compareGrants notes the prefixes and roles that a member loses and gains.
-func (d *differ) compareGrants(have, want declared.Gateway) {
-	gained := want.Without(have)
-	lost := have.Without(want)
+func (d *differ) compareGrants(have, want meshtypes.DeclaredGateway) {
+	gained := declared.GrantsWithout(want, have)
+	lost := declared.GrantsWithout(have, want)
 	// A prefix that a wider grant replaces is not lost.
 	lost.Prefixes = slices.DeleteFunc(lost.Prefixes, func(p netip.Prefix) bool { return cidr.CoveredBy(p, gained.Prefixes) })
-	if !lost.IsEmpty() {
+	if !declared.HasNoGrants(lost) {
 		d.Withdrawn = append(d.Withdrawn, lost)
 	}
-	if !gained.IsEmpty() {
+	if !declared.HasNoGrants(gained) {
 		d.Granted = append(d.Granted, gained)
 	}
 }
@@ -134,7 +135,7 @@ func (d *differ) comparePool(p declared.SitePool) {
 	hadTicket := slices.ContainsFunc(d.poolTickets[p], func(t poolTicket) bool { return !t.cancelled })
 	isNew := !d.pools[p] && !hadTicket
 	if !hasTicket && (isNew || endedEarly || d.req.NewTickets) {
-		d.Tickets = append(d.Tickets, TicketRequest{
+		d.Tickets = append(d.Tickets, meshtypes.TicketRequest{
 			Site: p.Site, Gateway: p.Name, Pool: p.Prefix, Ephemeral: p.Ephemeral, Leaf: p.Leaf, Uses: trust.UnlimitedUses,
 		})
 	}
@@ -142,11 +143,11 @@ func (d *differ) comparePool(p declared.SitePool) {
 
 // cancelUnlisted deletes the pools that the file leaves out, and cancels the tickets that no entry has kept. The
 // cancellation of an ephemeral ticket revokes its members, also after the ticket has expired.
-func (d *differ) cancelUnlisted(sites map[string]declared.Site) {
-	d.Cancelled = slices.DeleteFunc(slices.Clone(d.tickets), func(t TicketStatus) bool { return d.kept[t.ID] })
+func (d *differ) cancelUnlisted(sites map[string]meshtypes.DeclaredSite) {
+	d.Cancelled = slices.DeleteFunc(slices.Clone(d.tickets), func(t meshtypes.TicketStatus) bool { return d.kept[t.ID] })
 	byName := func(a, b declared.SitePool) int { return cmp.Compare(a.String(), b.String()) }
 	for _, p := range slices.SortedFunc(maps.Keys(d.pools), byName) {
-		if !slices.Contains(sites[p.Site].Pools, p.Pool) {
+		if !slices.Contains(sites[p.Site].Pools, p.DeclaredPool) {
 			d.DeletedPools = append(d.DeletedPools, p)
 		}
 		for _, t := range d.poolTickets[p] {
@@ -162,21 +163,21 @@ func (d *differ) cancelUnlisted(sites map[string]declared.Site) {
 // That is so if the difference removes nothing. A cancelled ticket counts as removed unless an equal ticket replaces it.
 // A cancelled ephemeral ticket always counts as removed, because the cancellation revokes its members.
 func (d Difference) Reversible() bool {
-	isLost := func(old TicketStatus) bool {
-		return old.Ephemeral || !slices.ContainsFunc(d.Tickets, func(r TicketRequest) bool { return r.replaces(old) })
+	isLost := func(old meshtypes.TicketStatus) bool {
+		return old.Ephemeral || !slices.ContainsFunc(d.Tickets, func(r meshtypes.TicketRequest) bool { return replacesTicket(r, old) })
 	}
 	return len(d.Removed)+len(d.DeletedPools)+len(d.Withdrawn) == 0 && !slices.ContainsFunc(d.Cancelled, isLost)
 }
 
-// replaces reports whether r requests a ticket for the same pool as old, or for the same gateway with the same grants.
-func (r TicketRequest) replaces(old TicketStatus) bool {
+// replacesTicket reports whether r requests a ticket for the same pool as old, or for the same gateway with the same grants.
+func replacesTicket(r meshtypes.TicketRequest, old meshtypes.TicketStatus) bool {
 	if r.Uses != 0 { // A reusable ticket stands for a pool.
 		return poolOf(old) == declared.SitePool{
-			Site: r.Site,
-			Pool: declared.Pool{Name: r.Gateway, Prefix: r.Pool, Ephemeral: r.Ephemeral, Leaf: r.Leaf},
+			Site:         r.Site,
+			DeclaredPool: meshtypes.DeclaredPool{Name: r.Gateway, Prefix: r.Pool, Ephemeral: r.Ephemeral, Leaf: r.Leaf},
 		}
 	}
-	return r.Site == old.Site && old.declared().Equal(declared.Gateway{
+	return r.Site == old.Site && declared.EqualGateways(declaredByTicket(old), meshtypes.DeclaredGateway{
 		Name:     r.Gateway,
 		Prefixes: r.Prefixes,
 		Relay:    r.Relay,

@@ -11,6 +11,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // The issuer that has made a ticket is its owner. For a reusable ephemeral ticket, the other issuers of the
@@ -93,7 +94,7 @@ func (i *Issuer) redeemsLocked(t *ledgerTicket) bool {
 func (l *ledger) lacksSuccessor(t *ledgerTicket, now time.Time) bool {
 	usable := t.Redeemed.IsZero() && !t.Cancelled && !now.After(t.Expiry)
 	inUse := t.hasStandbys() && t.Joins > 0 && usable
-	replaces := func(other TicketStatus) bool { return other.Site == t.Site && other.Uses != 0 }
+	replaces := func(other meshtypes.TicketStatus) bool { return other.Site == t.Site && other.Uses != 0 }
 	return inUse && !l.open(t, now) && !slices.ContainsFunc(l.openTickets(now), replaces)
 }
 

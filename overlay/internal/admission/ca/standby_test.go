@@ -11,6 +11,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state/statetest"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // standby returns an issuer with a ledger of its own, which has merged that of f.
@@ -44,9 +45,9 @@ func TestEachSideOfAPartitionSpendsTheRemainingUsesOnOtherSlots(t *testing.T) {
 func TestStandbyRefuses(t *testing.T) {
 	f := newFounder(t)
 	ticket := f.ticketFor(ci(trust.UnlimitedUses, "10.200.0.0/24"))
-	once := f.ticketFor(TicketRequest{Site: "job", Ephemeral: true})
-	permanent := f.ticketFor(TicketRequest{Site: "lan", Uses: 2})
-	cancelled := f.ticketFor(TicketRequest{Site: "web", Uses: 2, Ephemeral: true})
+	once := f.ticketFor(meshtypes.TicketRequest{Site: "job", Ephemeral: true})
+	permanent := f.ticketFor(meshtypes.TicketRequest{Site: "lan", Uses: 2})
+	cancelled := f.ticketFor(meshtypes.TicketRequest{Site: "web", Uses: 2, Ephemeral: true})
 	statetest.Must(f.CancelTicket(hex.EncodeToString(cancelled.Parsed.ID[:])))
 	other := f.standby()
 	other.wantNoJoin("a ticket for one use", once, trust.EnrolUnknownTicket)

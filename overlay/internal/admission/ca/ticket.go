@@ -18,9 +18,10 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
-// DefaultTicketTTL is overlay.DefaultTicketTTL.
+// DefaultTicketTTL is core.DefaultTicketTTL.
 const DefaultTicketTTL = 24 * time.Hour
 
 // Package overlay exports and documents these errors.
@@ -31,39 +32,13 @@ var (
 
 // Ticket is a join token. Its holder passes it to enrol.Join, whose request arrives at Issuer.Redeem.
 type Ticket struct {
-	Text     Secret
+	Text     meshtypes.Secret
 	Parsed   *trust.Ticket
 	Existing []Member // see overlay.Ticket.Existing
 }
 
-// TicketStatus is what an issuer can tell about a ticket, which is not enough to join with.
-// overlay.TicketStatus documents the fields. Its JSON form is part of the ledger file and of a Snapshot.
-type TicketStatus struct {
-	ID       string         `json:"id"`
-	Gateway  string         `json:"gateway"`
-	Site     string         `json:"site"`
-	Prefixes []netip.Prefix `json:"prefixes"`
-	Expiry   time.Time      `json:"expiry"`
-	Used     time.Time      `json:"used,omitzero"`
-
-	Uses      int    `json:"uses,omitempty"`
-	Ephemeral bool   `json:"ephemeral,omitempty"`
-	Pooled    bool   `json:"pooled,omitempty"`
-	Leaf      bool   `json:"leaf,omitempty"`
-	Joins     uint64 `json:"joins,omitempty"`
-	Members   int    `json:"members,omitempty"`
-
-	SitePrefix string   `json:"sitePrefix,omitempty"`
-	Relay      bool     `json:"relay,omitempty"`
-	Exit       bool     `json:"exit,omitempty"`
-	Domains    []string `json:"domains,omitempty"`
-
-	Issuer   string `json:"issuer,omitempty"`
-	Orphaned bool   `json:"orphaned,omitempty"`
-}
-
 // NewTicketOffline is Issuer.NewTicket for the store of a gateway that is not running.
-func NewTicketOffline(store state.Store, req TicketRequest, seeds []netip.AddrPort, seedNames ...string) (Ticket, error) {
+func NewTicketOffline(store meshtypes.Store, req meshtypes.TicketRequest, seeds []netip.AddrPort, seedNames ...string) (Ticket, error) {
 	return offline(store, func(self *state.Identity, i *Issuer) (Ticket, error) {
 		return i.NewTicket(req, self, seeds, self.Now(), seedNames...)
 	})
@@ -75,9 +50,9 @@ func NewTicketOffline(store state.Store, req TicketRequest, seeds []netip.AddrPo
 // The ledger has only the public half of the ticket's key, so the returned text cannot be produced again.
 // While the ticket is open, it reserves its name and prefixes.
 func (i *Issuer) NewTicket(
-	req TicketRequest, self *state.Identity, seeds []netip.AddrPort, now time.Time, seedNames ...string,
+	req meshtypes.TicketRequest, self *state.Identity, seeds []netip.AddrPort, now time.Time, seedNames ...string,
 ) (Ticket, error) {
-	entry, err := req.row(i.delegation, i.cfg.Root.ID(), now)
+	entry, err := ticketRow(req, i.delegation, i.cfg.Root.ID(), now)
 	if err != nil {
 		return Ticket{}, err
 	}
@@ -168,7 +143,7 @@ func (i *Issuer) newTicketLocked(
 		unrelated := m.Site != t.Site && !isReplaced
 		return m.Ephemeral || unrelated
 	})
-	return Ticket{Secret(text), t, existing}, nil
+	return Ticket{meshtypes.NewSecret(text), t, existing}, nil
 }
 
 // checkAndNameTicketLocked refuses a ticket whose names, prefixes or roles conflict with the mesh. It sets entry.Gateway
@@ -209,14 +184,14 @@ func (i *Issuer) freeNameLocked(site string, now time.Time) string {
 
 // Tickets returns the open, expired and used tickets of this issuer, sorted by expiry.
 // The result also has the reusable and the ephemeral tickets of the other issuers.
-func (i *Issuer) Tickets() []TicketStatus {
+func (i *Issuer) Tickets() []meshtypes.TicketStatus {
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	return i.ticketsLocked()
 }
 
 // OtherTickets returns the open tickets that Tickets leaves out.
-func (i *Issuer) OtherTickets() []TicketStatus {
+func (i *Issuer) OtherTickets() []meshtypes.TicketStatus {
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	l := i.ledger
@@ -226,21 +201,23 @@ func (i *Issuer) OtherTickets() []TicketStatus {
 	}))
 }
 
-func (i *Issuer) ticketsLocked() []TicketStatus {
+func (i *Issuer) ticketsLocked() []meshtypes.TicketStatus {
 	return i.describeLocked(i.ledger.listTickets(func(t *ledgerTicket) bool {
 		return t.Owner == i.ledger.id || t.Reusable() || t.Ephemeral
 	}))
 }
 
 // listTickets returns the tickets that match and are not invalidated, sorted by expiry.
-func (l *ledger) listTickets(match func(*ledgerTicket) bool) []TicketStatus {
-	out := []TicketStatus{}
+func (l *ledger) listTickets(match func(*ledgerTicket) bool) []meshtypes.TicketStatus {
+	out := []meshtypes.TicketStatus{}
 	for id, t := range l.tickets.rows {
 		if match(t) && !l.invalidated(t) {
 			out = append(out, t.status(id))
 		}
 	}
-	slices.SortFunc(out, func(a, b TicketStatus) int { return cmp.Or(a.Expiry.Compare(b.Expiry), cmp.Compare(a.ID, b.ID)) })
+	slices.SortFunc(out, func(a, b meshtypes.TicketStatus) int {
+		return cmp.Or(a.Expiry.Compare(b.Expiry), cmp.Compare(a.ID, b.ID))
+	})
 	return out
 }
 
@@ -252,9 +229,9 @@ func (l *ledger) invalidated(t *ledgerTicket) bool {
 	return t.Identity != nil && l.members.rows[key(t.Identity)].removed()
 }
 
-func (t *ledgerTicket) status(id string) TicketStatus {
+func (t *ledgerTicket) status(id string) meshtypes.TicketStatus {
 	roles := rolesIn(t.Roles)
-	return TicketStatus{
+	return meshtypes.TicketStatus{
 		ID: id, Gateway: t.Gateway, Site: t.Site, Prefixes: slices.Clone(t.Prefixes), Expiry: t.Expiry, Used: t.Redeemed,
 		Uses: t.Uses, Ephemeral: t.Ephemeral, Pooled: t.Pooled, Leaf: t.Leaf, Joins: t.Joins,
 		SitePrefix: t.SitePrefix, Relay: t.Relay, Exit: roles.Exit, Domains: roles.Domains,
@@ -272,10 +249,10 @@ func (i *Issuer) CancelOwnTickets() error {
 }
 
 // CancelTicket invalidates the one ticket whose ID begins with id, whichever issuer made it.
-func (i *Issuer) CancelTicket(id string) (t TicketStatus, _ error) {
+func (i *Issuer) CancelTicket(id string) (t meshtypes.TicketStatus, _ error) {
 	err := i.update(i.now(), func(l *ledger) error {
 		all := l.listTickets(func(*ledgerTicket) bool { return true })
-		matches := slices.DeleteFunc(all, func(t TicketStatus) bool { return id == "" || !strings.HasPrefix(t.ID, id) })
+		matches := slices.DeleteFunc(all, func(t meshtypes.TicketStatus) bool { return id == "" || !strings.HasPrefix(t.ID, id) })
 		if len(matches) == 0 {
 			return fmt.Errorf("%w %q: it is mistyped, was cancelled already, or expired long ago", ErrUnknownTicket, id)
 		}
@@ -298,7 +275,7 @@ func (i *Issuer) CancelTicket(id string) (t TicketStatus, _ error) {
 
 // describeLocked completes the status of some tickets, in place. A reusable, ephemeral or pooled ticket gets the number
 // of its members. A ticket of another issuer gets the name of that issuer, and whether the issuer was removed or replaced.
-func (i *Issuer) describeLocked(tickets []TicketStatus) []TicketStatus {
+func (i *Issuer) describeLocked(tickets []meshtypes.TicketStatus) []meshtypes.TicketStatus {
 	members := make(map[string]int)
 	now := i.now()
 	for _, r := range i.unrevokedRecords() {

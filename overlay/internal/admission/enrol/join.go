@@ -19,15 +19,13 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"log/slog"
-	"net"
-	"net/netip"
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/admission/ca"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/meshdb"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // Package overlay exports and documents these errors.
@@ -37,33 +35,8 @@ var (
 	ErrPoolExhausted = errors.New("the ticket's pool is exhausted")
 )
 
-// Options say how Join reaches the mesh. overlay.JoinOptions documents the fields. Now is required.
-type Options struct {
-	Port         uint16
-	ListenPacket func(ctx context.Context, port uint16) (net.PacketConn, error)
-	Logger       *slog.Logger
-	Now          func() time.Time
-	First        ca.FirstGateway
-	Seeds        []netip.AddrPort
-	SeedNames    []string
-	LookupHost   func(ctx context.Context, host string) ([]netip.Addr, error)
-}
-
-// Result describes the gateway that has joined. It is overlay.JoinResult.
-type Result struct {
-	Mesh      string
-	MeshID    trust.MeshID
-	Gateway   string
-	Site      string
-	GatewayID trust.GatewayID
-	Prefixes  []netip.Prefix
-	NotAfter  time.Time
-	Ephemeral bool
-	Leaf      bool
-}
-
-func resultOf(root *trust.Root, c *trust.Certificate) Result {
-	return Result{
+func resultOf(root *trust.Root, c *trust.Certificate) meshtypes.JoinResult {
+	return meshtypes.JoinResult{
 		Mesh: root.Genesis.Name, MeshID: root.ID(), Gateway: c.Gateway, Site: c.Site,
 		GatewayID: trust.IDOf(root.ID(), c.Identity), Prefixes: c.Prefixes(), NotAfter: c.NotAfter, Ephemeral: c.Ephemeral, Leaf: c.Leaf,
 	}
@@ -72,32 +45,32 @@ func resultOf(root *trust.Root, c *trust.Certificate) Result {
 // Join generates keys, has them certified with a ticket, and writes the gateway to an empty store.
 // If the store already has a gateway that joined with the same reusable or ephemeral ticket, Join returns that gateway.
 // An ephemeral member that was removed joins again with new keys.
-func Join(ctx context.Context, store state.Store, t *trust.Ticket, opts Options) (_ Result, err error) {
+func Join(ctx context.Context, store meshtypes.Store, t *trust.Ticket, opts meshtypes.JoinOptions) (_ meshtypes.JoinResult, err error) {
 	if err := checkFirstGateway(t, opts.First); err != nil {
-		return Result{}, err
+		return meshtypes.JoinResult{}, err
 	}
 	joined, unlock, err := state.LockForJoin(store, t, opts.Now())
 	if err != nil {
-		return Result{}, err
+		return meshtypes.JoinResult{}, err
 	}
 	defer func() { err = errors.Join(err, unlock()) }()
 	if joined != nil { // The store has the certificate of an earlier join with this ticket.
 		switch removed, err := isRemoved(store, opts.Now); {
 		case err != nil:
-			return Result{}, err
+			return meshtypes.JoinResult{}, err
 		case !removed:
 			return resultOf(t.Root, joined), nil
 		case !joined.Ephemeral:
-			return Result{}, fmt.Errorf("%w: %s, which was removed from the mesh", state.ErrExists, joined.Gateway)
+			return meshtypes.JoinResult{}, fmt.Errorf("%w: %s, which was removed from the mesh", state.ErrExists, joined.Gateway)
 		}
 		// An ephemeral member was removed, and its keys are revoked. It starts again with an empty store.
 		if err := state.Forget(store); err != nil {
-			return Result{}, err
+			return meshtypes.JoinResult{}, err
 		}
 	}
 	keys, err := loadOrCreateKeys(store)
 	if err != nil {
-		return Result{}, err
+		return meshtypes.JoinResult{}, err
 	}
 	seeds, lookupErr := seedsFor(ctx, t, opts)
 	t = new(*t) // a parsed ticket is immutable
@@ -107,38 +80,38 @@ func Join(ctx context.Context, store state.Store, t *trust.Ticket, opts Options)
 		err = fmt.Errorf("%w; %w", err, lookupErr)
 	}
 	if err != nil {
-		return Result{}, err
+		return meshtypes.JoinResult{}, err
 	}
 	if reply.Status == trust.EnrolDelegated && t.SitePrefix != "" {
 		return joinAsOrganisation(store, t.Root, reply, t.Seeds, opts)
 	}
 	if err := refusal(reply); err != nil {
-		return Result{}, err
+		return meshtypes.JoinResult{}, err
 	}
 	chain, err := trust.VerifyReply(t, state.PublicKey(keys.Identity), reply)
 	if err != nil {
-		return Result{}, fmt.Errorf("reply of the issuer: %w", err)
+		return meshtypes.JoinResult{}, fmt.Errorf("reply of the issuer: %w", err)
 	}
 	// An ephemeral certificate that has already expired by this clock is refused. Otherwise every start of the gateway
 	// would join again, and spend a use of the ticket.
 	if c := chain.Certificate; state.CheckEphemeral(c, opts.Now()) != nil {
-		return Result{}, fmt.Errorf("the new certificate ends %s, and the clock here says %s: correct this clock or the issuer's",
+		return meshtypes.JoinResult{}, fmt.Errorf("the new certificate ends %s, and the clock here says %s: correct this clock or the issuer's",
 			c.NotAfter.Format(time.DateTime), opts.Now().UTC().Format(time.DateTime))
 	}
 	if err := save(store, t, chain, reply); err != nil {
-		return Result{}, err
+		return meshtypes.JoinResult{}, err
 	}
 	return resultOf(t.Root, chain.Certificate), nil
 }
 
-// checkFirstGateway checks that Options.First suits the ticket. The ticket of an organisation needs a valid first gateway.
+// checkFirstGateway checks that JoinOptions.First suits the ticket. The ticket of an organisation needs a valid first gateway.
 // Any other ticket names its gateway itself, so first must be empty.
-func checkFirstGateway(t *trust.Ticket, first ca.FirstGateway) error {
+func checkFirstGateway(t *trust.Ticket, first meshtypes.FirstGateway) error {
 	switch {
 	case t == nil:
 		return errors.New("join: empty ticket")
 	case t.SitePrefix != "":
-		return first.Check(t.Root, ca.Organisation{Name: t.Site, SitePrefix: t.SitePrefix, Ranges: t.Prefixes})
+		return ca.CheckFirst(first, t.Root, meshtypes.Organisation{Name: t.Site, SitePrefix: t.SitePrefix, Ranges: t.Prefixes})
 	case first.Site != "" || first.Gateway != "" || len(first.Prefixes) > 0 || first.Closed:
 		return errors.New("join: this ticket names site, gateway and prefixes itself")
 	}
@@ -146,7 +119,7 @@ func checkFirstGateway(t *trust.Ticket, first ca.FirstGateway) error {
 }
 
 // isRemoved reports whether the gateway in a store has received its own revocation.
-func isRemoved(store state.Store, now func() time.Time) (bool, error) {
+func isRemoved(store meshtypes.Store, now func() time.Time) (bool, error) {
 	self, err := state.Load(store, now)
 	if err != nil {
 		return false, err
@@ -159,7 +132,7 @@ func isRemoved(store state.Store, now func() time.Time) (bool, error) {
 }
 
 // PublicKey returns the identity key, in base64, that a later Join with this empty store will use. It creates the keys if necessary.
-func PublicKey(store state.Store) (string, error) {
+func PublicKey(store meshtypes.Store) (string, error) {
 	unlock, err := state.LockEmpty(store)
 	if err != nil {
 		return "", err
@@ -173,7 +146,7 @@ func PublicKey(store state.Store) (string, error) {
 
 // loadOrCreateKeys returns the stored keys, or generates and stores new keys. The keys are stored before any use,
 // so that an attempt whose reply was lost can be repeated with the same keys.
-func loadOrCreateKeys(store state.Store) (state.Keys, error) {
+func loadOrCreateKeys(store meshtypes.Store) (state.Keys, error) {
 	keys, err := state.LoadKeys(store)
 	if !errors.Is(err, fs.ErrNotExist) {
 		return keys, err // keys that cannot be read are not overwritten
@@ -200,7 +173,7 @@ func refusal(reply *trust.EnrolReply) error {
 }
 
 // save writes the state files of the new gateway. The certificate comes last, because that file marks the store as complete.
-func save(store state.Store, t *trust.Ticket, chain trust.Chain, reply *trust.EnrolReply) error {
+func save(store meshtypes.Store, t *trust.Ticket, chain trust.Chain, reply *trust.EnrolReply) error {
 	seeds, err := json.Marshal(t.Seeds)
 	if err != nil {
 		return err
@@ -219,7 +192,7 @@ func save(store state.Store, t *trust.Ticket, chain trust.Chain, reply *trust.En
 }
 
 // saveSigners stores the signer lists of the issuer, so that the new gateway never trusts a key that they exclude.
-func saveSigners(store state.Store, root *trust.Root, reply *trust.EnrolReply) error {
+func saveSigners(store meshtypes.Store, root *trust.Root, reply *trust.EnrolReply) error {
 	if len(reply.Signers) == 0 {
 		return nil
 	}

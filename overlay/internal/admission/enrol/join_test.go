@@ -21,6 +21,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers/peerstest"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state/statetest"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // credits counts the calls of Credit.
@@ -34,8 +35,9 @@ func (c *credits) Credit(via.Path) { c.n++ }
 // newServer returns the server of a new mesh's first gateway, and a ticket from it.
 func newServer() (*Server, *trust.Ticket) {
 	l := &peerstest.Local{Store: new(statetest.Store)}
-	statetest.Must(ca.Init(l.Store, ca.InitRequest{Mesh: "planet", First: ca.FirstGateway{Site: "one"}, Now: time.Now}))
-	ticket := statetest.Must(ca.NewTicketOffline(l.Store, ca.TicketRequest{Site: "two"}, []netip.AddrPort{netip.MustParseAddrPort("192.0.2.1:17946")}))
+	statetest.Must(ca.Init(l.Store, meshtypes.InitRequest{Mesh: "planet", Site: "one", Now: time.Now}))
+	ticket := statetest.Must(ca.NewTicketOffline(l.Store, meshtypes.TicketRequest{Site: "two"},
+		[]netip.AddrPort{netip.MustParseAddrPort("192.0.2.1:17946")}))
 	l.Restart()
 	m := statetest.Must(membership.Open(membership.Config{
 		Self: l.Self, Report: l.Report, Registry: l.Registry,
@@ -74,7 +76,7 @@ func TestTicketBecomesOneGateway(t *testing.T) {
 	if n := s.cfg.Streams.(*credits).n; n != 1 {
 		t.Errorf("%d credits for a join, a refusal and a retry, want 1", n)
 	}
-	if _, err := Join(t.Context(), store, ticket, Options{Now: time.Now}); !errors.Is(err, state.ErrExists) {
+	if _, err := Join(t.Context(), store, ticket, meshtypes.JoinOptions{Now: time.Now}); !errors.Is(err, state.ErrExists) {
 		t.Errorf("second join: %v, want %v", err, state.ErrExists)
 	}
 }
@@ -96,9 +98,9 @@ func TestServerCountsWhatItCanNeitherAnswerNorForward(t *testing.T) {
 func TestJoinRefusesBadArgumentsBeforeItWrites(t *testing.T) {
 	_, ticket := newServer()
 	store := new(statetest.Store)
-	_, empty := Join(t.Context(), store, nil, Options{})
-	_, named := Join(t.Context(), store, ticket, Options{First: ca.FirstGateway{Site: "other"}})
-	_, unsigned := JoinSigned(store, ca.SigningRequest{}, ca.FirstGateway{})
+	_, empty := Join(t.Context(), store, nil, meshtypes.JoinOptions{})
+	_, named := Join(t.Context(), store, ticket, meshtypes.JoinOptions{First: meshtypes.FirstGateway{Site: "other"}})
+	_, unsigned := JoinSigned(store, ca.SigningRequest{}, meshtypes.FirstGateway{})
 	if empty == nil || named == nil || unsigned == nil {
 		t.Errorf("no ticket: %v; a site beside the ticket's: %v; no signature: %v", empty, named, unsigned)
 	}

@@ -20,6 +20,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/discovery"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // The joining machine cannot know which seeds it can reach, and most may be private addresses of the other site.
@@ -32,7 +33,7 @@ const (
 
 // request opens a temporary port, sends the join request to the ticket's seeds, and returns the issuer's reply.
 // The request travels over QUIC (package stream), on top of a UDP port or of a TLS tunnel to a seed (package link).
-func request(ctx context.Context, t *trust.Ticket, identity ed25519.PrivateKey, opts Options) (*trust.EnrolReply, error) {
+func request(ctx context.Context, t *trust.Ticket, identity ed25519.PrivateKey, opts meshtypes.JoinOptions) (*trust.EnrolReply, error) {
 	port, err := link.Open(ctx, link.Config{
 		Mesh:         t.Root.ID(),
 		Own:          link.OwnKeys{}, // The machine is no member yet.

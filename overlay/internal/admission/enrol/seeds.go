@@ -12,6 +12,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/discovery"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 const (
@@ -23,7 +24,7 @@ const (
 
 // seedsFor returns the addresses that a join tries. The addresses from DNS come first, because they are the most recent.
 // The error describes the lookups that failed, and matters only if no seed answers.
-func seedsFor(ctx context.Context, t *trust.Ticket, opts Options) (seeds []netip.AddrPort, _ error) {
+func seedsFor(ctx context.Context, t *trust.Ticket, opts meshtypes.JoinOptions) (seeds []netip.AddrPort, _ error) {
 	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
 	names := slices.Concat(t.SeedNames, opts.SeedNames)
@@ -31,7 +32,7 @@ func seedsFor(ctx context.Context, t *trust.Ticket, opts Options) (seeds []netip
 	errs := make([]error, len(names))
 	var wg sync.WaitGroup
 	for n, name := range names {
-		wg.Go(func() { found[n], errs[n] = opts.lookUp(ctx, name) })
+		wg.Go(func() { found[n], errs[n] = lookUp(ctx, opts, name) })
 	}
 	wg.Wait()
 	for _, seed := range slices.Concat(append(found, t.Seeds, opts.Seeds)...) {
@@ -43,7 +44,7 @@ func seedsFor(ctx context.Context, t *trust.Ticket, opts Options) (seeds []netip
 }
 
 // lookUp resolves a seed of the form host:port to at most maxNameAddrs endpoints with global unicast or loopback addresses.
-func (o Options) lookUp(ctx context.Context, name string) (seeds []netip.AddrPort, _ error) {
+func lookUp(ctx context.Context, o meshtypes.JoinOptions, name string) (seeds []netip.AddrPort, _ error) {
 	host, port, err := discovery.ParseHostPort(name)
 	if err != nil {
 		return nil, fmt.Errorf("seed %q %w", name, err)

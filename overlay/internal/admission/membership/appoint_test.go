@@ -14,7 +14,8 @@ import (
 func TestDelegationFromAClockThatIsAheadIsRefused(t *testing.T) {
 	_, g := newPair(t)
 	key, ahead := state.NewSigningKey(), time.Now().AddDate(0, 0, 40)
-	d := statetest.Must(ca.Successor(g.self.Chain().Delegation).Delegation(state.PublicKey(key), 0, ahead).Sign(g.self.Mesh, g.local.CA.Authority))
+	d := statetest.Must(ca.DelegationOf(ca.Successor(g.self.Chain().Delegation), state.PublicKey(key), 0, ahead).Sign(g.self.Mesh,
+		g.local.CA.Authority))
 	if err := g.becomeIssuer(t.Context(), key, d, nil, "gw-one"); err == nil || !strings.Contains(err.Error(), "wrong clock") || g.Issuer() != nil {
 		t.Errorf("error %v, issuer %v; want a refusal that names the clock", err, g.Issuer() != nil)
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/admission/ca"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state/statetest"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // An operation prepares a change at a pair of gateways. do makes it. done reports afterwards whether the change has
@@ -101,11 +102,11 @@ func TestRecoveryIsCompleteOrNotBegun(t *testing.T) {
 			if !stolen {
 				g.local.Add(member.local.Gateway.Record())
 			}
-			req := RecoverRequest{
+			req := meshtypes.RecoverRequest{
 				Secret: ca.SecretOf(root.Recovery), Next: ca.SecretOf(state.NewSigningKey()), Without: []string{"gw-three"}, Stolen: stolen, KeepIssuers: !stolen,
 			}
 			req.Plan = statetest.Must(g.Recover(t.Context(), req)).Plan
-			works := func(secret ca.Secret) bool { _, err := g.recoveryKey(secret); return err == nil }
+			works := func(secret meshtypes.Secret) bool { _, err := g.recoveryKey(secret); return err == nil }
 			return func() error { _, err := g.Recover(t.Context(), req); return err }, func() bool {
 				facts := map[string]bool{
 					"old secret used": !works(req.Secret), "new secret works": works(req.Next), "root key": g.hasRootKey(),
@@ -147,7 +148,8 @@ func TestKeyRotationIsCompleteOrNotBegun(t *testing.T) {
 func TestNewIssuerIsCompleteOrNotBegun(t *testing.T) {
 	atEveryWrite(t, func(t *testing.T, _, g *gateway) (func() error, func() bool) {
 		key := state.NewSigningKey()
-		d := statetest.Must(ca.Successor(g.self.Chain().Delegation).Delegation(state.PublicKey(key), 0, g.self.Now()).Sign(g.self.Mesh, g.local.CA.Authority))
+		d := statetest.Must(ca.DelegationOf(ca.Successor(g.self.Chain().Delegation), state.PublicKey(key), 0, g.self.Now()).Sign(g.self.Mesh,
+			g.local.CA.Authority))
 		return func() error { return g.becomeIssuer(t.Context(), key, d, nil, "gw-one") }, func() bool {
 			return all(t, map[string]bool{"issuer": g.Issuer() != nil, "certificate": g.self.Chain().Delegation.Key == d.Key})
 		}

@@ -6,21 +6,13 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/admission/ca"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
-// RootCA is what this gateway knows about the root CA. overlay.RootCA documents the fields.
-type RootCA struct {
-	KeyHere       bool
-	Parties       int
-	PendingKey    string
-	Organisations []ca.Organisation
-	Revoked       []string
-}
-
 // DescribeRootCA describes the root CA from the store and the records. It changes nothing and is not audited.
-func (s *Service) DescribeRootCA() RootCA {
+func (s *Service) DescribeRootCA() meshtypes.RootCA {
 	_, err := ca.LoadRootKey(s.self.Store, s.self.Root)
-	out := RootCA{KeyHere: err == nil, Parties: len(s.self.Root.Genesis.RootKeys)}
+	out := meshtypes.RootCA{KeyHere: err == nil, Parties: len(s.self.Root.Genesis.RootKeys)}
 	if key, err := state.LoadSigningKey(s.self.Store, fileCandidate); err == nil {
 		out.PendingKey = ca.FormatPublicKey(state.PublicKey(key))
 	}

@@ -12,7 +12,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
-	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // A gateway whose certificate has expired has no peers and no peer API, so it cannot ask an issuer for a renewal in the
@@ -193,7 +193,7 @@ func (s *Service) renewExpired(ctx context.Context, old trust.Chain, request []b
 		return reply, err
 	}
 	c := chain.Certificate
-	s.report.Audit(telemetry.Certified, name, c.Site, "expired %s, renewed here until %s",
+	s.report.Audit(meshtypes.EventCertified, name, c.Site, "expired %s, renewed here until %s",
 		old.Certificate.NotAfter.UTC().Format(time.RFC3339), c.NotAfter.UTC().Format(time.RFC3339))
 	return trust.RenewalReply{Delegation: chain.Delegation.Raw(), Certificate: c.Raw()}, nil
 }

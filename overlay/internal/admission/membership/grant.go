@@ -13,6 +13,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // A grant changes in two steps. The issuer first changes its ledger, which decides what the member's next certificate
@@ -20,13 +21,13 @@ import (
 // and remind repeats the request until the member's certificate matches the ledger.
 
 // Widen adds prefixes and roles to a member's grant and tells the member to fetch its new certificate.
-func (s *Service) Widen(ctx context.Context, req ca.WidenRequest) (ca.GrantChange, error) {
+func (s *Service) Widen(ctx context.Context, req meshtypes.WidenRequest) (meshtypes.Widened, error) {
 	if err := loop.Closed(s.stopped); err != nil {
-		return ca.GrantChange{}, err
+		return meshtypes.Widened{}, err
 	}
 	i, err := s.ReadyIssuer(ctx)
 	if err != nil {
-		return ca.GrantChange{}, err
+		return meshtypes.Widened{}, err
 	}
 	s.pullLedgers(ctx)
 	defer s.ledgerChanged()
@@ -35,32 +36,32 @@ func (s *Service) Widen(ctx context.Context, req ca.WidenRequest) (ca.GrantChang
 		isNamed := r.Chain.Certificate.Gateway == req.Gateway && s.registry.SameOrganisation(r)
 		isSuccessor := func(m ca.Member) bool { return m.Gateway == req.Gateway && m.ID != r.ID.String() }
 		if isNamed && s.revocations.Revoked(r.Chain) && !slices.ContainsFunc(i.Members(), isSuccessor) {
-			return ca.GrantChange{}, fmt.Errorf("gateway %s: its certificate was revoked: %w", req.Gateway, peers.ErrUnknownGateway)
+			return meshtypes.Widened{}, fmt.Errorf("gateway %s: its certificate was revoked: %w", req.Gateway, peers.ErrUnknownGateway)
 		}
 	}
 	out, identity, err := i.Widen(req, s.self.Now())
 	if err != nil {
-		return ca.GrantChange{}, err
+		return meshtypes.Widened{}, err
 	}
 	if len(out.Added) > 0 {
 		s.report.Log.Info("grant widened", "peer", out.Gateway, "site", out.Site, "routes", out.Added)
 	}
-	s.report.AuditEvents(out.GrantedEvents()...)
+	s.report.AuditEvents(ca.GrantedEvents(out)...)
 	out.Pending = s.deliverGrants(ctx, i, trust.IDOf(s.self.Mesh, identity), out.Prefixes)
 	return out, nil
 }
 
 // Narrow withdraws prefixes and roles from a member's grant in the ledger of i, and tells the member to fetch its new
 // certificate.
-func (s *Service) Narrow(ctx context.Context, i *ca.Issuer, req ca.WidenRequest) (ca.GrantChange, error) {
+func (s *Service) Narrow(ctx context.Context, i *ca.Issuer, req meshtypes.WidenRequest) (meshtypes.Widened, error) {
 	if err := s.checkCurrent(i); err != nil {
-		return ca.GrantChange{}, err
+		return meshtypes.Widened{}, err
 	}
 	out, identity, err := i.Narrow(req)
 	if err != nil {
-		return ca.GrantChange{}, err
+		return meshtypes.Widened{}, err
 	}
-	s.report.AuditEvents(out.WithdrawnEvents(req.Prefixes)...)
+	s.report.AuditEvents(ca.WithdrawnEvents(out, req.Prefixes)...)
 	s.ledgerChanged()
 	out.Pending = s.deliverGrants(ctx, i, trust.IDOf(s.self.Mesh, identity), out.Prefixes)
 	return out, nil

@@ -10,7 +10,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
-	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // Leave asks another issuer to revoke this gateway, and deletes this gateway's issuing key if it has one.
@@ -58,7 +58,8 @@ func (s *Service) HandleLeave(_ context.Context, from trust.GatewayID, _ peerapi
 		return errEphemeral
 	}
 	// Turn the member into a tombstone, and sign the revocation for that tombstone.
-	leaving := ca.Member{Gateway: c.Gateway, Site: c.Site, Identity: c.Identity, Origin: c.Origin, NotAfter: c.NotAfter}
+	leaving := ca.Member{Identity: c.Identity, Origin: c.Origin}
+	leaving.Member = meshtypes.Member{Gateway: c.Gateway, Site: c.Site, NotAfter: c.NotAfter}
 	if err := i.Release([]ca.Member{leaving}, nil); err != nil {
 		return err
 	}
@@ -70,7 +71,7 @@ func (s *Service) HandleLeave(_ context.Context, from trust.GatewayID, _ peerapi
 		return err
 	}
 	resp.Object = proof[0]
-	s.report.Audit(telemetry.Removed, c.Gateway, c.Site, "it has left")
+	s.report.Audit(meshtypes.EventRemoved, c.Gateway, c.Site, "it has left")
 	return nil
 }
 

@@ -12,7 +12,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/admission/ca"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
-	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // renewPause is the minimum time between two renewals that are due to the certificate's age. Without the pause, a
@@ -171,7 +171,7 @@ func (s *Service) store(from string, chain trust.Chain) error {
 		return nil // an ephemeral member renews too often for the log and the audit log
 	}
 	s.report.Log.Info("certificate renewed", "generation", c.Generation)
-	s.report.Audit(telemetry.Certified, c.Gateway, c.Site, "renewed by %s until %s", from, c.NotAfter.UTC().Format(time.RFC3339))
+	s.report.Audit(meshtypes.EventCertified, c.Gateway, c.Site, "renewed by %s until %s", from, c.NotAfter.UTC().Format(time.RFC3339))
 	return nil
 }
 

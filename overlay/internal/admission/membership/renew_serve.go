@@ -12,7 +12,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
-	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // HandleRenew answers peerapi.OpRenew and peerapi.OpRotate with the member's next certificate.
@@ -31,7 +31,7 @@ func (s *Service) HandleRenew(ctx context.Context, from trust.GatewayID, req pee
 		return err
 	}
 	identity := r.Chain.Certificate.Identity
-	kind := telemetry.Certified
+	kind := meshtypes.EventCertified
 	if req.Op == peerapi.OpRotate {
 		if !s.provesNewKey(req.Object, identity) {
 			s.report.Count("api.refused")
@@ -39,7 +39,7 @@ func (s *Service) HandleRenew(ctx context.Context, from trust.GatewayID, req pee
 			return trust.ErrSignature
 		}
 		identity = trust.IdentityKey(req.Object)
-		kind = telemetry.Rotated
+		kind = meshtypes.EventRotated
 		defer s.ledgerChanged()
 	}
 	chain, err := i.RenewAs(r.Chain, identity, s.self.Now())

@@ -13,7 +13,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
-	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // The root CA key need not be on any gateway: an operator can keep it offline, or several parties can each hold a key.
@@ -24,22 +24,22 @@ import (
 const fileCandidate = "candidate.key"
 
 // ExportRootKey returns the root CA key, or ca.ErrNoRootKey.
-func (s *Service) ExportRootKey() (ca.Secret, error) {
+func (s *Service) ExportRootKey() (meshtypes.Secret, error) {
 	key, err := ca.LoadRootKey(s.self.Store, s.self.Root)
 	if err != nil {
-		return "", err
+		return meshtypes.Secret{}, err
 	}
-	s.report.Audit(telemetry.Authority, "", "", "its key was read")
+	s.report.Audit(meshtypes.EventAuthority, "", "", "its key was read")
 	return ca.SecretOf(key), nil
 }
 
 // SetRootKeyStored stores the root CA key if here is set, and else deletes the key from the store. The caller must present
 // the key in both cases, so that an operator cannot delete the last copy.
-func (s *Service) SetRootKeyStored(rootKey ca.Secret, here bool) error {
+func (s *Service) SetRootKeyStored(rootKey meshtypes.Secret, here bool) error {
 	s.keyMu.Lock()
 	defer s.keyMu.Unlock()
 	text := "its key has left this machine"
-	key, err := rootKey.SigningKey()
+	key, err := ca.SigningKeyOf(rootKey)
 	switch {
 	case s.errIfEnding() != nil:
 		return loop.ErrClosed
@@ -54,20 +54,13 @@ func (s *Service) SetRootKeyStored(rootKey ca.Secret, here bool) error {
 		err = s.self.Store.Delete(state.FileAuthority)
 	}
 	if err == nil {
-		s.report.Audit(telemetry.Authority, "", "", "%s", text)
+		s.report.Audit(meshtypes.EventAuthority, "", "", "%s", text)
 	}
 	return err
 }
 
-// Proposal is what the root CA is asked to sign. overlay.PaperRequest documents the fields.
-type Proposal struct {
-	Organisation ca.Organisation // a new organisation; without a name, the additions to this gateway's organisation
-	For          string          // the public key of the first machine of a new organisation
-	Remove       bool            // revoke the organisation of that name instead
-}
-
 // NewSigningRequest writes a request to the root CA. Nothing changes until it is signed and installed.
-func (s *Service) NewSigningRequest(p Proposal) (ca.SigningRequest, error) {
+func (s *Service) NewSigningRequest(p meshtypes.PaperRequest) (ca.SigningRequest, error) {
 	s.keyMu.Lock()
 	defer s.keyMu.Unlock()
 	if err := s.errIfEnding(); err != nil {
@@ -86,7 +79,7 @@ func (s *Service) NewSigningRequest(p Proposal) (ca.SigningRequest, error) {
 //   - With a name and p.For, the object is the delegation for the first issuer of a new organisation.
 //   - With neither, the object is a delegation for this gateway's candidate key. It has the address ranges of this
 //     gateway's organisation, extended by the ranges in p.
-func (s *Service) encodeProposal(p Proposal) (trust.Proposal, error) {
+func (s *Service) encodeProposal(p meshtypes.PaperRequest) (trust.Proposal, error) {
 	o := p.Organisation
 	others := s.registry.Members() // the gateways whose names and addresses the delegation must not cover
 	own := ca.OrganisationOf(s.self.Chain().Delegation)
@@ -111,10 +104,10 @@ func (s *Service) encodeProposal(p Proposal) (trust.Proposal, error) {
 		others = slices.DeleteFunc(others, func(r *record.Record) bool { return own.Name == "" || s.registry.SameOrganisation(r) })
 		key, err = s.storedCandidate()
 	}
-	if err := errors.Join(err, o.CheckFree(others)); err != nil {
+	if err := errors.Join(err, ca.CheckFree(o, others)); err != nil {
 		return trust.Proposal{}, err
 	}
-	d := o.Delegation(key, s.self.Root.Epoch(), s.self.Now())
+	d := ca.DelegationOf(o, key, s.self.Root.Epoch(), s.self.Now())
 	if s.revocations.OrganisationRemoved(o.Name) {
 		return trust.Proposal{}, ca.ErrOrganisationRevoked
 	}
@@ -152,7 +145,7 @@ func (s *Service) Install(ctx context.Context, r ca.SigningRequest) error {
 		if string(revocation.Target) == s.self.Chain().Delegation.Organisation {
 			return errors.New("this gateway cannot distribute its own removal; install it at another organisation")
 		}
-		s.report.Audit(telemetry.Authority, "", "", "organisation %s is removed", revocation.Target)
+		s.report.Audit(meshtypes.EventAuthority, "", "", "organisation %s is removed", revocation.Target)
 		return errors.Join(s.revocations.Merge([][]byte{r.Payload.Signed}), s.revocations.Flush())
 	}
 	key, err := state.LoadSigningKey(s.self.Store, fileCandidate)
@@ -173,7 +166,7 @@ func (s *Service) RevokeOrganisation(ctx context.Context, name string) error {
 	if err != nil {
 		return err
 	}
-	r, err := s.NewSigningRequest(Proposal{Organisation: ca.Organisation{Name: name}, Remove: true})
+	r, err := s.NewSigningRequest(meshtypes.PaperRequest{Organisation: meshtypes.Organisation{Name: name}, Remove: true})
 	if err != nil {
 		return err
 	}

@@ -20,6 +20,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers/peerstest"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state/statetest"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // gateway is a Service with its listener, whose peer API is in memory.
@@ -143,7 +144,8 @@ func TestOnlyTheIssuerMakesAMemberRenew(t *testing.T) {
 		}
 		member.calls.Want(t, "another gateway")
 		added := netip.MustParsePrefix("10.22.0.0/16")
-		if change, err := issuer.Widen(t.Context(), ca.WidenRequest{Gateway: "gw-two", Prefixes: []netip.Prefix{added}}); err != nil || change.Pending != nil {
+		if change, err := issuer.Widen(t.Context(), meshtypes.WidenRequest{Gateway: "gw-two", Prefixes: []netip.Prefix{added}}); err != nil ||
+			change.Pending != nil {
 			t.Errorf("Widen: %v, pending: %v", err, change.Pending)
 		}
 		member.calls.Want(t, "the issuer", "renewed")
@@ -212,7 +214,7 @@ func TestRepeatedAppointmentSucceeds(t *testing.T) {
 
 func TestRevokeFreesTheSiteButNotTheIssuer(t *testing.T) {
 	issuer, member := newPair(t)
-	i, request := issuer.Issuer(), ca.TicketRequest{Site: "four", Prefixes: member.self.Granted()}
+	i, request := issuer.Issuer(), meshtypes.TicketRequest{Site: "four", Prefixes: member.self.Granted()}
 	if _, err := issuer.Revoke(i, "one"); !errors.Is(err, ErrRevokesItself) {
 		t.Errorf("own site: %v, want %v", err, ErrRevokesItself)
 	}
@@ -263,7 +265,9 @@ func TestRotateStoresNewKeysAndEndsTheRun(t *testing.T) {
 func TestRecoverNeedsTheSecretAndTheReviewedPlan(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		issuer, member := newPair(t)
-		req := RecoverRequest{Secret: ca.SecretOf(state.NewSigningKey()), Next: ca.SecretOf(state.NewSigningKey()), Without: []string{"gw-two"}}
+		req := meshtypes.RecoverRequest{
+			Secret: ca.SecretOf(state.NewSigningKey()), Next: ca.SecretOf(state.NewSigningKey()), Without: []string{"gw-two"},
+		}
 		if _, err := issuer.Recover(t.Context(), req); !errors.Is(err, ca.ErrRecoverySecret) {
 			t.Errorf("wrong secret: %v, want %v", err, ca.ErrRecoverySecret)
 		}

@@ -8,7 +8,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/discovery"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
-	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // standbyWait is how long NewTicket waits for the standbys to acknowledge a ticket. The standbys are the other issuers of
@@ -16,7 +16,7 @@ import (
 const standbyWait = 5 * time.Second
 
 // NewTicket makes a ticket with this gateway's endpoints as seeds. A new gateway presents the ticket to enrol.Server.Handle.
-func (s *Service) NewTicket(req ca.TicketRequest) (ca.Ticket, error) {
+func (s *Service) NewTicket(req meshtypes.TicketRequest) (ca.Ticket, error) {
 	if err := loop.Closed(s.stopped); err != nil {
 		return ca.Ticket{}, err
 	}
@@ -81,14 +81,14 @@ func (s *Service) awaitStandbys(i *ca.Issuer, version uint64) []string {
 }
 
 // CancelTicket invalidates the ticket of i whose ID begins with id.
-func (s *Service) CancelTicket(i *ca.Issuer, id string) (ca.TicketStatus, error) {
+func (s *Service) CancelTicket(i *ca.Issuer, id string) (meshtypes.TicketStatus, error) {
 	if err := s.checkCurrent(i); err != nil {
-		return ca.TicketStatus{}, err
+		return meshtypes.TicketStatus{}, err
 	}
 	t, err := i.CancelTicket(id)
 	if err == nil {
 		s.report.Log.Info("ticket cancelled", "peer", t.Gateway, "site", t.Site)
-		s.report.AuditEvents(t.CancelledEvent())
+		s.report.AuditEvents(ca.CancelledEvent(t))
 		s.report.WarnIf(check.Revocations, "removed gateways are not revoked", s.publishRevocations(i))
 		s.ledgerChanged()
 	}
@@ -100,12 +100,12 @@ func (s *Service) CancelTicket(i *ca.Issuer, id string) (ca.TicketStatus, error)
 //
 // The join of a leaf starts no round of Run, because each round reads the leases of all ephemeral members. The join is
 // replicated in the next regular round. The exception is a ticket with limited uses (uses > 0), whose count the other issuers need.
-func (s *Service) TicketRedeemed(m ca.Member, uses int) {
+func (s *Service) TicketRedeemed(m meshtypes.Member, uses int) {
 	s.report.Log.Info("ticket redeemed", "peer", m.Gateway, "site", m.Site)
 	if m.Ephemeral {
-		s.report.Audit(telemetry.Ephemeral, m.Gateway, m.Site, "has joined, with %s", cidr.Join(m.Prefixes))
+		s.report.Audit(meshtypes.EventEphemeral, m.Gateway, m.Site, "has joined, with %s", cidr.Join(m.Prefixes))
 	} else {
-		s.report.Emit(telemetry.Event{Kind: telemetry.Redeemed, Gateway: m.Gateway, Site: m.Site})
+		s.report.Emit(meshtypes.Event{Kind: meshtypes.EventRedeemed, Gateway: m.Gateway, Site: m.Site})
 	}
 	if !m.Leaf || uses > 0 {
 		s.ledgerChanged()

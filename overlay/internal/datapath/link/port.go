@@ -13,11 +13,11 @@ import (
 	"golang.zx2c4.com/wireguard/conn"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/egress"
-	"github.com/planetmesh/planetmesh/overlay/internal/datapath/offload"
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/tlstunnel"
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/udp"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/via"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // Errors that callers branch on.
@@ -44,7 +44,7 @@ type Config struct {
 	Shared bool
 
 	// Offload has the switches of UDP GSO and GRO.
-	Offload offload.Switches
+	Offload meshtypes.Offload
 
 	// DSCP copies the DSCP of packets to the outer header, also that of relayed datagrams.
 	DSCP bool
@@ -198,7 +198,7 @@ func openSocket(ctx context.Context, cfg *Config, rtts *rttCache) (socket, error
 			Overloads:  cfg.Overloads,
 		}
 		if cfg.Shared { // some of the datagrams that the kernel would coalesce are for another socket
-			options.Offload.UDPGRO = offload.Off
+			options.Offload.UDPGRO = meshtypes.OffloadOff
 		}
 		return openReal(cfg.Port, func() conn.Bind { return udp.NewBind(options) })
 	}

@@ -3,25 +3,11 @@
 // the offload loses or corrupts packets without an error.
 package offload
 
-import "fmt"
+import (
+	"fmt"
 
-// Mode is the switch of one offload. The zero value is Auto.
-type Mode string
-
-// The modes.
-const (
-	Auto Mode = "auto" // on, unless the kernel version is known to be faulty
-	On   Mode = "on"   // also on such a kernel, for a distribution that has backported the fix
-	Off  Mode = "off"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
-
-// Switches has a Mode for each offload.
-type Switches struct {
-	UDPGSO Mode // the kernel segments the batches that we send
-	UDPGRO Mode // the kernel coalesces the datagrams that we receive
-	TUNGSO Mode // the kernel gives us unsegmented packets without checksums
-	TUNGRO Mode // we give the kernel coalesced packets
-}
 
 // Disabled lists the offloads that are not used. The zero value uses all that the kernel has.
 type Disabled struct {
@@ -51,18 +37,18 @@ type version int
 func linux(major, minor, patch int) version { return version(major<<20 | minor<<10 | min(patch, 1023)) }
 
 // Resolve applies the switches on the running kernel.
-func (s Switches) Resolve() Disabled { return s.resolve(kernelRelease()) }
+func Resolve(s meshtypes.Offload) Disabled { return resolve(s, kernelRelease()) }
 
 // resolve applies the switches for a kernel release as uname -r prints it. A release that cannot be parsed counts as
 // not faulty.
-func (s Switches) resolve(release string) Disabled {
+func resolve(s meshtypes.Offload, release string) Disabled {
 	var major, minor, patch int
 	n, _ := fmt.Sscanf(release, "%d.%d.%d", &major, &minor, &patch) // the patch level may be missing
 	v := linux(major, minor, patch)
 	// off reports whether to disable an offload that is faulty from version from up to, but excluding, version fixed.
-	off := func(m Mode, from, fixed version) bool {
+	off := func(m meshtypes.OffloadMode, from, fixed version) bool {
 		faulty := n >= 2 && v >= from && v < fixed // n >= 2: the major and the minor version were parsed
-		return m == Off || (faulty && m != On)
+		return m == meshtypes.OffloadOff || (faulty && m != meshtypes.OffloadOn)
 	}
 	return Disabled{
 		// Commit b10b446 made the kernel write wrong UDP lengths and checksums for some network cards;
@@ -72,8 +58,8 @@ func (s Switches) resolve(release string) Disabled {
 		UDPGSO: off(s.UDPGSO, linux(7, 0, 0), linux(7, 1, 5)),
 		// wireguard-go also uses UDP GRO only from Linux 5.12 on (conn/controlfns_linux.go).
 		UDPGRO: off(s.UDPGRO, 0, linux(5, 12, 0)),
-		TUNGSO: s.TUNGSO == Off,
-		TUNGRO: s.TUNGRO == Off,
+		TUNGSO: s.TUNGSO == meshtypes.OffloadOff,
+		TUNGRO: s.TUNGRO == meshtypes.OffloadOff,
 		// The kernel drops coalesced packets that are for a VXLAN interface (tailscale/tailscale issue
 		// 11026: 6.8.4 fails, 6.8.5 works).
 		TUNGROForUDP: off(s.TUNGRO, 0, linux(6, 8, 5)),

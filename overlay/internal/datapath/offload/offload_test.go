@@ -1,6 +1,10 @@
 package offload
 
-import "testing"
+import (
+	"testing"
+
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
+)
 
 func TestFaultyKernelsAreAvoided(t *testing.T) {
 	for release, want := range map[string]Disabled{
@@ -19,24 +23,25 @@ func TestFaultyKernelsAreAvoided(t *testing.T) {
 		"":                  {},
 		"unknown":           {},
 	} {
-		if got := (Switches{}).resolve(release); got != want {
+		if got := resolve((meshtypes.Offload{}), release); got != want {
 			t.Errorf("Linux %q: %+v, want %+v", release, got, want)
 		}
-		if got := (Switches{On, On, On, On}).resolve(release); got != (Disabled{}) {
+		if got := resolve((meshtypes.Offload{UDPGSO: meshtypes.OffloadOn, UDPGRO: meshtypes.OffloadOn, TUNGSO: meshtypes.OffloadOn,
+			TUNGRO: meshtypes.OffloadOn}), release); got != (Disabled{}) {
 			t.Errorf("Linux %q, all on: %+v", release, got)
 		}
 	}
 }
 
 func TestEachSwitchTurnsOneOffloadOff(t *testing.T) {
-	for s, want := range map[Switches]Disabled{
-		{UDPGSO: Off}:            {UDPGSO: true},
-		{UDPGRO: Off}:            {UDPGRO: true},
-		{TUNGSO: Off}:            {TUNGSO: true},
-		{TUNGRO: Off}:            {TUNGRO: true, TUNGROForUDP: true},
-		{Auto, Auto, Auto, Auto}: {},
+	for s, want := range map[meshtypes.Offload]Disabled{
+		{UDPGSO: meshtypes.OffloadOff}: {UDPGSO: true},
+		{UDPGRO: meshtypes.OffloadOff}: {UDPGRO: true},
+		{TUNGSO: meshtypes.OffloadOff}: {TUNGSO: true},
+		{TUNGRO: meshtypes.OffloadOff}: {TUNGRO: true, TUNGROForUDP: true},
+		{UDPGSO: meshtypes.OffloadAuto, UDPGRO: meshtypes.OffloadAuto, TUNGSO: meshtypes.OffloadAuto, TUNGRO: meshtypes.OffloadAuto}: {},
 	} {
-		if got := s.resolve("6.18.0"); got != want {
+		if got := resolve(s, "6.18.0"); got != want {
 			t.Errorf("%+v: %+v, want %+v", s, got, want)
 		}
 	}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/nonblock"
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/offload"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // Packets is a TUN interface for a caller that wants plain IP packets, and does not handle offloads. Read cuts the kernel's
@@ -46,7 +47,7 @@ func NewPackets(t tun.Device) (*Packets, error) {
 		return nil, errors.New("the interface has no virtio headers")
 	}
 	// The writer has the default offloads. Its drops count as refused packets, and its second counter is not reported.
-	p.writer = NewWriter(p.raw, offload.Switches{}.Resolve(), &p.dev.refused, new(atomic.Uint64))
+	p.writer = NewWriter(p.raw, offload.Resolve(meshtypes.Offload{}), &p.dev.refused, new(atomic.Uint64))
 	p.fillFunc = p.fill
 	return p, nil
 }

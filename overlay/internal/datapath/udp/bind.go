@@ -9,13 +9,13 @@ import (
 
 	"golang.zx2c4.com/wireguard/conn"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/datapath/offload"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // Config configures a Bind. The zero value has the defaults.
 type Config struct {
 	// Offload has the switches of UDP GSO and GRO.
-	Offload offload.Switches
+	Offload meshtypes.Offload
 	// DSCP copies the DSCP of a batch to the outer header. Otherwise only the ECN field is copied.
 	DSCP bool
 	// FewSockets opens two send sockets for each address family instead of 32, on Linux. It is for a port that is embedded

@@ -15,6 +15,7 @@ import (
 	"golang.zx2c4.com/wireguard/conn"
 
 	"github.com/planetmesh/planetmesh/internal/system/memlimit"
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/offload"
 )
 
 const (
@@ -127,7 +128,7 @@ func newSocket(c *net.UDPConn, v6 bool, cfg *Config) *socket {
 	}
 	s.writers.New = func() any { return newWriter() }
 	s.raw, _ = c.SyscallConn() // fails only for a nil connection
-	disabled := cfg.Offload.Resolve()
+	disabled := offload.Resolve(cfg.Offload)
 	_ = s.raw.Control(func(f uintptr) { // fails only for a closed socket
 		fd := int(f)
 		_, err := unix.GetsockoptInt(fd, unix.IPPROTO_UDP, unix.UDP_SEGMENT)

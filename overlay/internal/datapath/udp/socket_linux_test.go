@@ -12,7 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 	"golang.zx2c4.com/wireguard/conn"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/datapath/offload"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // setOffload switches segmentation on, if the system has it, or off. Call it before
@@ -234,10 +234,10 @@ func TestTOSByteIsSentAndReceived(t *testing.T) {
 
 // Loopback hands a segmented batch to a socket with GRO in one piece.
 func TestOffloadSwitchesReachTheSocket(t *testing.T) {
-	for switches, want := range map[offload.Switches]int{
-		{UDPGSO: offload.On, UDPGRO: offload.On}:  1,
-		{UDPGSO: offload.Off, UDPGRO: offload.On}: 3,
-		{UDPGSO: offload.On, UDPGRO: offload.Off}: 3,
+	for switches, want := range map[meshtypes.Offload]int{
+		{UDPGSO: meshtypes.OffloadOn, UDPGRO: meshtypes.OffloadOn}:  1,
+		{UDPGSO: meshtypes.OffloadOff, UDPGRO: meshtypes.OffloadOn}: 3,
+		{UDPGSO: meshtypes.OffloadOn, UDPGRO: meshtypes.OffloadOff}: 3,
 	} {
 		c, err := openConn(listen, netip.AddrPort{}, &Config{Offload: switches})
 		if err != nil {

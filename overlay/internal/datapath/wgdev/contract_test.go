@@ -19,16 +19,17 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/memtun"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/engine"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // configs are the devices that need no privileges, as gateway 1 has them.
 func configs() map[string]func() Config {
-	base := func(kind Kind) Config {
+	base := func(kind meshtypes.DeviceKind) Config {
 		return Config{Kind: kind, Bind: newHub().bind(testID(1)), PrivateKey: testKey(1), EndpointText: endpointText}
 	}
 	return map[string]func() Config{
-		"none":     func() Config { return Config{Kind: None} },
-		"netstack": func() Config { return base(InProcess) },
+		"none":     func() Config { return Config{Kind: meshtypes.DeviceNone} },
+		"netstack": func() Config { return base(meshtypes.DeviceNetstack) },
 		"given": func() Config {
 			c := base(Given)
 			c.Device = tuntest.NewChannelTUN().TUN()
@@ -40,7 +41,7 @@ func configs() map[string]func() Config {
 			return c
 		},
 		"wireguard-go": func() Config {
-			c := base(InProcess)
+			c := base(meshtypes.DeviceNetstack)
 			c.UseWireGuardGo = true
 			return c
 		},
@@ -280,7 +281,7 @@ var samePrefix = cmp.Comparer(func(a, b netip.Prefix) bool { return a == b })
 
 func TestOpenRefusesWhatCannotWork(t *testing.T) {
 	good := func() Config {
-		return Config{Kind: InProcess, Bind: newHub().bind(testID(1)), PrivateKey: testKey(1), EndpointText: endpointText}
+		return Config{Kind: meshtypes.DeviceNetstack, Bind: newHub().bind(testID(1)), PrivateKey: testKey(1), EndpointText: endpointText}
 	}
 	for name, spoil := range map[string]func(*Config){
 		"no kind":              func(c *Config) { c.Kind = "" },
@@ -289,7 +290,7 @@ func TestOpenRefusesWhatCannotWork(t *testing.T) {
 		"no endpoint text":     func(c *Config) { c.EndpointText = nil },
 		"small mtu":            func(c *Config) { c.MTU = 1279 },
 		"large mtu":            func(c *Config) { c.MTU = 65536 },
-		"no name":              func(c *Config) { c.Kind = TUN },
+		"no name":              func(c *Config) { c.Kind = meshtypes.DeviceTUN },
 		"long name":            func(c *Config) { c.Name = "abcdefghijklmnop" },
 		"name with a slash":    func(c *Config) { c.Name = "../pm0" },
 		"name that is a place": func(c *Config) { c.Name = ".." },
@@ -317,7 +318,7 @@ func TestOpenReportsThatTheBindCannotOpen(t *testing.T) {
 	if _, _, err := bind.Open(0); err != nil {
 		t.Fatal(err)
 	}
-	c := Config{Kind: InProcess, Bind: failingBind{bind}, PrivateKey: testKey(1), EndpointText: endpointText}
+	c := Config{Kind: meshtypes.DeviceNetstack, Bind: failingBind{bind}, PrivateKey: testKey(1), EndpointText: endpointText}
 	if _, err := Open(c); !errors.Is(err, os.ErrPermission) {
 		t.Errorf("got %v, want the error of the bind", err)
 	}

@@ -23,6 +23,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/engine"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/fdset"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // Device is an open WireGuard device. All methods are safe for concurrent use;
@@ -41,7 +42,7 @@ type Device interface {
 	// Initiate starts a handshake unless there is a session, without waiting for it. Errors as with
 	// Restart.
 	Initiate(key trust.ExchangeKey) error
-	// Netstack returns the network stack of an InProcess device, nil for others.
+	// Netstack returns the network stack of a DeviceNetstack, nil for others.
 	Netstack() *netstack.Stack
 	// Name is the name of the network interface, empty if there is none.
 	Name() string
@@ -89,22 +90,6 @@ var (
 	ErrNoPeer = fmt.Errorf("no such peer: %w", os.ErrNotExist)
 )
 
-// Kind says where a device reads and writes plaintext packets.
-type Kind string
-
-// The kinds of devices.
-const (
-	// TUN is a network interface of the host; needs Linux, CAP_NET_ADMIN and /dev/net/tun. It forwards
-	// once the interface is up, which is left to package hostnet.
-	TUN Kind = "tun"
-	// InProcess is a userspace network stack (package netstack), on every platform.
-	InProcess Kind = "netstack"
-	// Given is the tun.Device in Config.Device.
-	Given Kind = "given"
-	// None forwards nothing.
-	None Kind = "none"
-)
-
 // DefaultMTU is the MTU if none is configured: 1500 − 40 (IPv6) − 8 (UDP) − 32
 // (WireGuard), the value of wg-quick.
 const DefaultMTU = 1420
@@ -117,21 +102,24 @@ const (
 	maxMTU = 65535 - 80
 )
 
+// Given is the kind of a device whose packets pass through the tun.Device in Config.Device.
+const Given meshtypes.DeviceKind = "given"
+
 // Config is what Open needs.
 type Config struct {
 	// Kind of the device. Required.
-	Kind Kind
+	Kind meshtypes.DeviceKind
 	// Name of the network interface: 1 to 15 of the characters that wg-quick allows. Required for TUN. For the other
 	// kinds, it only names the control socket.
 	Name string
 	// MTU in bytes, 1280 to 65455; 0 means DefaultMTU. For Given, 0 means that
 	// of the device.
 	MTU int
-	// Addresses of the InProcess network stack; see netstack.Stack.SetAddresses.
+	// Addresses of the in-process network stack; see netstack.Stack.SetAddresses.
 	Addresses []netip.Addr
-	// SocketMemory limits the TCP buffers of the InProcess network stack, in bytes; see netstack.Stack.SetMemoryLimit.
+	// SocketMemory limits the TCP buffers of the in-process network stack, in bytes; see netstack.Stack.SetMemoryLimit.
 	SocketMemory int
-	// Overloads is a counter that rises when incoming packets queue for the CPU. The InProcess network stack then shrinks
+	// Overloads is a counter that rises when incoming packets queue for the CPU. The in-process network stack then shrinks
 	// its receive windows; see netstack.Stack.SetOverloads.
 	Overloads *atomic.Uint64
 	// Device for Given. The device that Open returns owns it and closes it,
@@ -158,11 +146,11 @@ type Config struct {
 	Egress *egress.Sender
 	// UseWireGuardGo selects wireguard-go as the driver instead of package wgfast.
 	UseWireGuardGo bool
-	// ShortBuffers says that Bind accepts few and short receive buffers, as the Bind of package link does. An InProcess
+	// ShortBuffers says that Bind accepts few and short receive buffers, as the Bind of package link does. An in-process
 	// device with wgfast then uses less memory. The Bind of wireguard-go needs a whole batch of buffers of 64 KiB each.
 	ShortBuffers bool
 	// Offload has the switches of TUN GSO and GRO.
-	Offload offload.Switches
+	Offload meshtypes.Offload
 	// Files keeps the TUN device open across a restart. Open takes over the device that Files has under TUNFile, or else
 	// stores the new device there. It may be nil.
 	Files *fdset.Set
@@ -188,7 +176,7 @@ func (c Config) validate() error {
 	var errs []error
 	fault := func(format string, args ...any) { errs = append(errs, fmt.Errorf(format, args...)) }
 	switch c.Kind {
-	case TUN, InProcess, None:
+	case meshtypes.DeviceTUN, meshtypes.DeviceNetstack, meshtypes.DeviceNone:
 	case Given:
 		if c.Device == nil {
 			fault("device: want one, for kind given")
@@ -196,7 +184,7 @@ func (c Config) validate() error {
 	default:
 		fault("kind %q: want tun, netstack, given or none", c.Kind)
 	}
-	needsName := c.Name != "" || c.Kind == TUN
+	needsName := c.Name != "" || c.Kind == meshtypes.DeviceTUN
 	badName := !validName.MatchString(c.Name) || c.Name == "." || c.Name == ".."
 	if needsName && badName {
 		fault("interface %q: want 1 to 15 of a–z A–Z 0–9 _ = + . -", c.Name)
@@ -204,7 +192,7 @@ func (c Config) validate() error {
 	if c.MTU != 0 && (c.MTU < minMTU || c.MTU > maxMTU) {
 		fault("mtu %d: want %d to %d", c.MTU, minMTU, maxMTU)
 	}
-	if c.Kind == None {
+	if c.Kind == meshtypes.DeviceNone {
 		return errors.Join(errs...)
 	}
 	if c.Bind == nil {
@@ -238,16 +226,16 @@ func Open(c Config) (Device, error) {
 	}
 	mtu := cmp.Or(c.MTU, DefaultMTU)
 	switch c.Kind {
-	case TUN:
+	case meshtypes.DeviceTUN:
 		t, err := openTUNFrom(c.Files, c.Start, c.Name, mtu)
 		if err != nil {
 			return nil, fmt.Errorf("open interface %s: %w", c.Name, err)
 		}
-		if t, err = withOffloads(t, c.Offload.Resolve()); err != nil {
+		if t, err = withOffloads(t, offload.Resolve(c.Offload)); err != nil {
 			return nil, fmt.Errorf("interface %s: %w", c.Name, err)
 		}
-		return openUserspace(c, t, nil, mtu, newDriver) // nil: only an InProcess device has a network stack
-	case InProcess:
+		return openUserspace(c, t, nil, mtu, newDriver) // nil: only a DeviceNetstack has a network stack
+	case meshtypes.DeviceNetstack:
 		s, err := netstack.New(mtu, c.Addresses)
 		if err != nil {
 			return nil, fmt.Errorf("open network stack: %w", err)

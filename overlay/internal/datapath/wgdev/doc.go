@@ -10,10 +10,10 @@
 // [Config].UseWireGuardGo. [OpenKernel] configures the kernel's WireGuard through wgctrl.
 // [OpenPlain] is wireguard-go for peers that are not gateways.
 //
-// The [Kind] says where plaintext packets enter and leave. [TUN] is a network interface of the host.
-// [InProcess] is the userspace TCP/IP stack of package netstack, for programs without privileges.
+// The [Kind] says where plaintext packets enter and leave. [meshtypes.DeviceTUN] is a network interface of the host.
+// [meshtypes.DeviceNetstack] is the userspace TCP/IP stack of package netstack, for programs without privileges.
 // [Given] is a tun.Device of the caller, and works in a testing/synctest bubble (see [Config].Bubble).
-// [None] forwards nothing and only keeps its configuration, for simulations and observers.
+// [meshtypes.DeviceNone] forwards nothing and only keeps its configuration, for simulations and observers.
 //
 // # Changes
 //

@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"errors"
 	"log/slog"
+
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // KernelConfig is what OpenKernel needs beyond Config.
@@ -37,7 +39,7 @@ func OpenKernel(c Config, k KernelConfig) (KernelDevice, error) {
 		c.Logger = slog.New(slog.DiscardHandler)
 	}
 	err := c.validate()
-	if c.Kind != TUN {
+	if c.Kind != meshtypes.DeviceTUN {
 		err = errors.Join(err, errors.New("kind: want tun for the kernel's wireguard"))
 	}
 	if k.Owner == "" {

@@ -17,6 +17,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/engine"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // These tests need a kernel with WireGuard, and root: `make kernel` runs them on that of the
@@ -34,7 +35,7 @@ func openKernelDevice(t *testing.T) KernelDevice {
 }
 
 func tunKernelConfig() Config {
-	return Config{Kind: TUN, Name: "pm0", Bind: newHub().bind(testID(1)), PrivateKey: testKey(1), EndpointText: endpointText}
+	return Config{Kind: meshtypes.DeviceTUN, Name: "pm0", Bind: newHub().bind(testID(1)), PrivateKey: testKey(1), EndpointText: endpointText}
 }
 
 func TestKernelKeepsTheContract(t *testing.T) {

@@ -19,6 +19,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/netstack"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/engine"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // Gateway n of the tests below has the overlay address fd00::n and, in the
@@ -33,7 +34,7 @@ func newStackDevice(t testing.TB, h *hub, n byte) Device {
 	t.Helper()
 	overlay, v4, v6 := stackAddresses(n)
 	d, err := Open(Config{
-		Kind: InProcess, Addresses: []netip.Addr{overlay, v4, v6},
+		Kind: meshtypes.DeviceNetstack, Addresses: []netip.Addr{overlay, v4, v6},
 		Bind: h.bind(testID(n)), PrivateKey: testKey(n), EndpointText: endpointText,
 	})
 	if err != nil {

@@ -17,6 +17,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/egress"
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/offload"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // Plain is a wireguard-go device for peers that are not gateways, such as phones and routers with standard WireGuard.
@@ -77,7 +78,7 @@ func OpenPlain(c PlainConfig) (*Plain, error) {
 		c.Logger = slog.New(slog.DiscardHandler)
 	}
 	check := Config{
-		Kind: TUN, Name: c.Name, MTU: c.MTU, Bind: c.Bind, PrivateKey: c.PrivateKey,
+		Kind: meshtypes.DeviceTUN, Name: c.Name, MTU: c.MTU, Bind: c.Bind, PrivateKey: c.PrivateKey,
 		EndpointText: func(trust.GatewayID) string { return "" }, // unused, but validate requires it
 	}
 	if err := check.validate(); err != nil {
@@ -92,7 +93,7 @@ func OpenPlain(c PlainConfig) (*Plain, error) {
 		if t, err = openTUN(c.Name, cmp.Or(c.MTU, DefaultMTU)); err != nil {
 			return nil, fmt.Errorf("open interface %s: %w", c.Name, err)
 		}
-		if t, err = withOffloads(t, offload.Switches{}.Resolve()); err != nil {
+		if t, err = withOffloads(t, offload.Resolve(meshtypes.Offload{})); err != nil {
 			return nil, fmt.Errorf("interface %s: %w", c.Name, err)
 		}
 	}

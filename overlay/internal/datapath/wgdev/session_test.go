@@ -26,6 +26,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/engine"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // failingBind cannot be opened.
@@ -422,7 +423,7 @@ func TestErrorsOfOnePeerDoNotFillTheLog(t *testing.T) {
 
 func TestApplyReportsAnEndpointThatTheBindDoesNotKnow(t *testing.T) {
 	d, err := Open(Config{
-		Kind: InProcess, Bind: newHub().bind(testID(1)), PrivateKey: testKey(1),
+		Kind: meshtypes.DeviceNetstack, Bind: newHub().bind(testID(1)), PrivateKey: testKey(1),
 		EndpointText: func(trust.GatewayID) string { return "192.0.2.1:5" },
 	})
 	if err != nil {

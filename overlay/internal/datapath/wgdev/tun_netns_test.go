@@ -23,6 +23,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // Every test runs in a process of its own, in fresh network and mount
@@ -101,7 +102,7 @@ func ip(t testing.TB, line string) string {
 
 func tunConfig(bind conn.Bind) Config {
 	return Config{
-		Kind: TUN, Name: "pm0", Bind: bind, PrivateKey: testKey(1), EndpointText: endpointText, ControlSocket: true,
+		Kind: meshtypes.DeviceTUN, Name: "pm0", Bind: bind, PrivateKey: testKey(1), EndpointText: endpointText, ControlSocket: true,
 		UseWireGuardGo: os.Getenv(libraryVariable) != "",
 	}
 }
@@ -456,7 +457,7 @@ func TestTUNWorksWithTheBindOfTheLibrary(t *testing.T) {
 	here := openTUNDevice(t, c)
 	overlay, v4, _ := stackAddresses(2)
 	there, err := Open(Config{
-		Kind: InProcess, Addresses: []netip.Addr{overlay, v4},
+		Kind: meshtypes.DeviceNetstack, Addresses: []netip.Addr{overlay, v4},
 		Bind: fixedPort{conn.NewDefaultBind(), 5002}, PrivateKey: testKey(2), EndpointText: text,
 	})
 	if err != nil {

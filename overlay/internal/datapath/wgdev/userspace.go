@@ -14,6 +14,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/netstack"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/engine"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // userspace is a Device whose WireGuard runs in this process. The Driver forwards the packets. userspace validates changes
@@ -57,7 +58,7 @@ func openUserspace(c Config, t tun.Device, stack *netstack.Stack, mtu int, newDr
 		before:   make(map[trust.ExchangeKey]PeerStats),
 	}
 	d.table.Store(&table{own: trust.ExchangeKey(c.PrivateKey.PublicKey().Bytes())})
-	if c.Kind == TUN {
+	if c.Kind == meshtypes.DeviceTUN {
 		d.name = c.Name
 	}
 	if c.Start != nil {
@@ -70,7 +71,7 @@ func openUserspace(c Config, t tun.Device, stack *netstack.Stack, mtu int, newDr
 		return nil, err
 	}
 	// The interface of a TUN device is still down; the driver starts when it comes up.
-	if c.Kind != TUN {
+	if c.Kind != meshtypes.DeviceTUN {
 		if err := d.driver.Up(); err != nil {
 			d.driver.Close()
 			return nil, fmt.Errorf("start wireguard: %w", err)

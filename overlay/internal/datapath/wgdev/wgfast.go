@@ -12,6 +12,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/wgfast"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/engine"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // fast is the Driver over package wgfast, the project's own WireGuard implementation. Driver documents the methods.
@@ -25,7 +26,7 @@ type fast struct {
 func newFast(c Config, t tun.Device, bind conn.Bind) (Driver, error) {
 	log := newLogger(c.Logger)
 	dev, err := wgfast.New(wgfast.Config{
-		Interface: t, Bind: bind, Compact: c.Kind == InProcess && c.ShortBuffers, Private: wgfast.Key(c.PrivateKey.Bytes()),
+		Interface: t, Bind: bind, Compact: c.Kind == meshtypes.DeviceNetstack && c.ShortBuffers, Private: wgfast.Key(c.PrivateKey.Bytes()),
 		Offload: c.Offload, Egress: c.Egress, NoRoute: c.NoRoute, Now: c.Now,
 		OnError: func(what string, err error) { log.Errorf("%s: %v", what, err) },
 	})

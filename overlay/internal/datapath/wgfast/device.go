@@ -17,6 +17,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/egress"
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/fq"
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/offload"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // Config configures a Device.
@@ -31,7 +32,7 @@ type Config struct {
 	// With Compact, the MTU must not change, and Bind must end a batch before a datagram that does not fit its buffer.
 	Compact bool
 	// Offload says whether the device may coalesce the packets that it writes to Interface (TUN GRO).
-	Offload offload.Switches
+	Offload meshtypes.Offload
 	// Private is the static private key.
 	Private Key
 	// OnError is called for errors in the background, often many times in a row. It may be nil.
@@ -129,7 +130,7 @@ func New(c Config) (*Device, error) {
 		c.Egress = egress.NewSender()
 	}
 	d.sender = newSender(d, c.Egress)
-	d.offload = c.Offload.Resolve()
+	d.offload = offload.Resolve(c.Offload)
 	d.limiter.Init()
 	// Close ends these goroutines.
 	d.background.Go(func() {

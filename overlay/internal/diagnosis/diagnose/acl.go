@@ -13,6 +13,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/policydb"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/reconcile"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // acl is the stage that evaluates the ACL for a flow that has entered the tunnel. Only a denial ends the trace.
@@ -47,14 +48,14 @@ func (t *tracer) droppedByACL(ctx context.Context) bool {
 	return true
 }
 
-func (t *tracer) verdict(ctx context.Context) (peerapi.Verdict, error) {
+func (t *tracer) verdict(ctx context.Context) (meshtypes.Verdict, error) {
 	ctx, cancel := context.WithTimeout(ctx, peerapi.Timeout)
 	defer cancel()
 	return t.cfg.ACL.Evaluate(ctx, t.Flow)
 }
 
 // deny adds a failed ACL stage and its finding. The stage names the gateway that gave the verdict.
-func (t *tracer) deny(v peerapi.Verdict) {
+func (t *tracer) deny(v meshtypes.Verdict) {
 	t.Stages = append(t.Stages, Stage{stageACL, failed, "denied", v.Gateway})
 	t.add(finding.Finding{
 		Check: check.ACLDenied, Cause: fmt.Sprintf("the ACL of %s denies it at %s: %s", v.Organisation, v.Gateway, ruleOf(v)),
@@ -63,7 +64,7 @@ func (t *tracer) deny(v peerapi.Verdict) {
 }
 
 // howToAllow returns the advice that lets the denied flow pass. The advice depends on the rule that denied the flow.
-func (t *tracer) howToAllow(v peerapi.Verdict) string {
+func (t *tracer) howToAllow(v meshtypes.Verdict) string {
 	allow := fmt.Sprintf("allow from %v to %v %s", t.Flow.From, t.Flow.To, t.Flow.Protocol)
 	if t.Flow.Port != 0 {
 		allow += fmt.Sprintf(" %d", t.Flow.Port)
@@ -87,7 +88,7 @@ func (t *tracer) howToAllow(v peerapi.Verdict) string {
 }
 
 // ruleOf describes the rule of a verdict, with its line if it has a line.
-func ruleOf(v peerapi.Verdict) string {
+func ruleOf(v meshtypes.Verdict) string {
 	rule := fmt.Sprintf("%.200q", v.Rule) // shortened and quoted, because the text may come from another gateway
 	if v.Line != 0 {
 		return fmt.Sprintf("line %d: %s", v.Line, rule)

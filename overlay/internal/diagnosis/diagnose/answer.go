@@ -19,6 +19,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // This file has the far gateway's part of a trace. The requester starts an observation with OpObserve, sends its test
@@ -96,7 +97,7 @@ func (s *Service) Close() {
 // authorize returns the record of the gateway id if that gateway may learn about a flow. The flow must come from an
 // address that is granted to that gateway, must go to this gateway's addresses or through its exit, and must be allowed
 // by the ACL. authorize counts a refusal.
-func (s *Service) authorize(id trust.GatewayID, flow peerapi.Flow) (*record.Record, error) {
+func (s *Service) authorize(id trust.GatewayID, flow meshtypes.Flow) (*record.Record, error) {
 	requester, known := s.cfg.Registry.Get(id)
 	own, published := s.cfg.Registry.Get(s.cfg.Self.ID)
 	permitted := known && published &&
@@ -193,7 +194,7 @@ func (s *Service) HandleObserved(ctx context.Context, from trust.GatewayID, req 
 
 	// If nothing is wrong at this gateway, test the destination host.
 	if !t.Blocked && !slices.ContainsFunc(findings, isWarning) {
-		mayPing := s.cfg.ACL.Permits(requester, peerapi.Flow{From: w.flow.From, To: w.flow.To, Protocol: "icmp"})
+		mayPing := s.cfg.ACL.Permits(requester, meshtypes.Flow{From: w.flow.From, To: w.flow.To, Protocol: "icmp"})
 		findings = append(findings, w.examineServer(ctx, mayPing)...)
 	}
 	for _, f := range findings {

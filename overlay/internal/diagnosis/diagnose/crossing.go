@@ -11,7 +11,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/flowtrace"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/fw"
-	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // crossing is one flow on its way through this gateway, with what the gateway has observed of it. The client is the
@@ -23,7 +23,7 @@ import (
 // order: the packet capture on arrival, tc, the netfilter hooks with the routing decision, tc, and the capture on departure.
 type crossing struct {
 	*Service
-	flow peerapi.Flow
+	flow meshtypes.Flow
 	// in and out are the interfaces on which the requests should arrive and leave; the replies go the opposite way.
 	// in is "" if the source is an address of this host, and out is "" if the destination is.
 	in, out string

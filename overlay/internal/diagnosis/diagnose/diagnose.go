@@ -31,15 +31,14 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/wgdev"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/engine"
-	"github.com/planetmesh/planetmesh/overlay/internal/model/netmap"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/path"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
-	"github.com/planetmesh/planetmesh/overlay/internal/routing/reconcile"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // Prober is the part of path.Prober that knows the current paths.
@@ -53,14 +52,14 @@ type Reconciler interface {
 	ExitFaults() []finding.Finding
 	Desired() engine.Desired                    // the peers and routes that the data path should have
 	Site() *site.Model                          // the networks, attached peers and exit settings of this gateway
-	Unreachable() []reconcile.Unreachable       // the prefixes for which this host has a route of type unreachable
+	Unreachable() []meshtypes.UnreachableStatus // the prefixes for which this host has a route of type unreachable
 	PeerFor(netip.Addr) (trust.GatewayID, bool) // the peer to which the mesh routes an address
 }
 
 // ACL is the part of acl.Service that evaluates flows.
 type ACL interface {
-	Evaluate(context.Context, peerapi.Flow) (peerapi.Verdict, error)
-	Permits(from *record.Record, f peerapi.Flow) bool
+	Evaluate(context.Context, meshtypes.Flow) (meshtypes.Verdict, error)
+	Permits(from *record.Record, f meshtypes.Flow) bool
 }
 
 // Host is the part of router.Host that reads the host.
@@ -99,13 +98,13 @@ type Config struct {
 	Probe      func(context.Context, trust.GatewayID) error // one round trip on the path to a peer
 	Excluded   func() bool                                  // whether this gateway was revoked or replaced
 
-	Map       netmap.Table     // the mapping between LAN and mesh addresses; the same as in Network, if Network is Mapped
-	Clock     func() time.Time // the clock of the host; Self.Now may return a corrected time
-	Started   time.Time        // when this gateway started, by Clock
-	Interface string           // the overlay interface
-	MTU       int              // of the overlay interface
-	Port      uint16           // the local UDP port
-	KeepHost  bool             // an observation for a peer must not change nftables
+	Map       meshtypes.PrefixMap // the mapping between LAN and mesh addresses; the same as in Network, if Network is Mapped
+	Clock     func() time.Time    // the clock of the host; Self.Now may return a corrected time
+	Started   time.Time           // when this gateway started, by Clock
+	Interface string              // the overlay interface
+	MTU       int                 // of the overlay interface
+	Port      uint16              // the local UDP port
+	KeepHost  bool                // an observation for a peer must not change nftables
 }
 
 // Service checks on request; it has no background loop. Safe for concurrent use.
@@ -117,11 +116,13 @@ type Service struct {
 // New returns a Service.
 func New(cfg Config) *Service { return &Service{cfg, newWatches()} }
 
-// Result is what checks have found, and what they could not check.
+// Result is the result of Mesh.Diagnose or Mesh.Trace. JSON-stable.
 type Result struct {
-	Findings []finding.Finding
-	Skipped  []string
-	MTU      int // the largest packet size that passes, if that is less than the configured MTU; otherwise 0
+	Findings []finding.Finding `json:"findings,omitempty"`
+	Skipped  []string          `json:"skipped,omitempty"` // what could not be checked, and why
+	MTU      int               `json:"mtu,omitempty"`     // with a finding of check mtu: the value of Config.MTU that works
+	Flow     meshtypes.Flow    `json:"flow,omitzero"`     // the flow that Trace has followed
+	Stages   []Stage           `json:"stages,omitempty"`  // the stages of Trace, up to the stage at which packets stop
 }
 
 func (r *Result) add(f ...finding.Finding) { r.Findings = append(r.Findings, f...) }

@@ -31,8 +31,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi/peerapitest"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers/peerstest"
-	"github.com/planetmesh/planetmesh/overlay/internal/routing/reconcile"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state/statetest"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 var addr = netip.MustParseAddr
@@ -93,7 +93,7 @@ func newMesh(t *testing.T) []*gateway {
 			Excluded: func() bool { return g.excluded },
 		})
 		all, records = append(all, g), append(records, l.Gateway.Record(func(r *record.Record) {
-			r.Routes = []record.Route{{Prefix: netip.MustParsePrefix(prefix)}}
+			r.Routes = []meshtypes.Route{{Prefix: netip.MustParsePrefix(prefix)}}
 		}))
 	}
 	for i, g := range all[1:] {
@@ -155,8 +155,8 @@ func (*gateway) ActiveExitNode() string { return "" }
 
 func (*gateway) ExitFaults() []finding.Finding { return nil }
 
-func (*gateway) Unreachable() []reconcile.Unreachable {
-	return []reconcile.Unreachable{{Prefix: netip.MustParsePrefix("10.53.0.0/16"), Site: "gone", Reason: "removed"}}
+func (*gateway) Unreachable() []meshtypes.UnreachableStatus {
+	return []meshtypes.UnreachableStatus{{Prefix: netip.MustParsePrefix("10.53.0.0/16"), Site: "gone", Reason: "removed"}}
 }
 
 func (g *gateway) PeerFor(a netip.Addr) (trust.GatewayID, bool) {
@@ -376,26 +376,26 @@ func TestFarGatewayAnswersOnlyWhatTheACLAllows(t *testing.T) {
 	far.setPolicy(t, "allow from any to 10.2.0.9 tcp 22\nallow from site:s3 to any\nallow from any to 10.3.0.0/16\nallow from any to 192.0.2.0/24\ndeny from any to any")
 	far.Report.Warn(check.ForeignFirewall, "table secret")
 	far.neighbours = []hostnet.Neighbour{{Addr: addr("10.2.0.9"), Interface: "lan0", Failed: true}}
-	flow := func(from, to string, port uint16) peerapi.Flow {
-		return peerapi.Flow{From: addr(from), To: addr(to), Protocol: "tcp", Port: port}
+	flow := func(from, to string, port uint16) meshtypes.Flow {
+		return meshtypes.Flow{From: addr(from), To: addr(to), Protocol: "tcp", Port: port}
 	}
 	for _, tt := range []struct {
 		name string
 		from trust.GatewayID
-		flow peerapi.Flow
+		flow meshtypes.Flow
 		want *peerapi.Trace // nil: refused
 	}{
 		{"allowed", m[1].Self.ID, flow("10.1.0.1", "10.2.0.9", 22), &peerapi.Trace{Blocked: true, Checks: []string{"foreign-firewall"}, Absent: true, NextHop: far.own}},
 		{"allowed, another organisation", m[4].Self.ID, flow("10.4.0.1", "10.2.0.9", 22), &peerapi.Trace{Blocked: true}},
 		{"another port", m[1].Self.ID, flow("10.1.0.1", "10.2.0.9", 23), nil},
 		{"another host", m[1].Self.ID, flow("10.1.0.1", "10.2.0.8", 22), nil},
-		{"a ping", m[4].Self.ID, peerapi.Flow{From: addr("10.4.0.1"), To: addr("10.2.0.9"), Protocol: "icmp"}, nil},
+		{"a ping", m[4].Self.ID, meshtypes.Flow{From: addr("10.4.0.1"), To: addr("10.2.0.9"), Protocol: "icmp"}, nil},
 		{"the source of another site", m[1].Self.ID, flow("10.3.0.1", "10.2.0.9", 22), nil},
 		{"a host of a third site", m[1].Self.ID, flow("10.1.0.1", "10.3.0.9", 22), nil},
 		{"a host outside the mesh", m[3].Self.ID, flow("10.3.0.1", "192.0.2.1", 22), nil},
 		{"an unknown gateway", trust.GatewayID{9}, flow("10.1.0.1", "10.2.0.9", 22), nil},
 		{"no port", m[3].Self.ID, flow("10.3.0.1", "10.2.0.9", 0), nil},
-		{"no flow", m[3].Self.ID, peerapi.Flow{}, nil},
+		{"no flow", m[3].Self.ID, meshtypes.Flow{}, nil},
 	} {
 		var resp peerapi.Response
 		err := far.service.HandleTrace(t.Context(), tt.from, peerapi.Request{Flow: tt.flow}, &resp)

@@ -11,12 +11,12 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
 )
 
-// Listener is a port on which the program of a gateway receives packets. overlay.Listener documents the fields.
+// Listener is a port on which the program of a gateway receives packets.
 type Listener struct {
-	Name   string
-	Addr   netip.AddrPort
-	TCP    bool
-	Public bool
+	Name   string         // names the listener for the operator
+	Addr   netip.AddrPort // without an address, the listener is on all addresses
+	TCP    bool           // false means UDP
+	Public bool           // the clients are in the underlay, and not in a LAN
 }
 
 // CheckListeners returns a finding for each input chain of another firewall that certainly drops every packet for a listener.

@@ -6,14 +6,14 @@ import (
 	"net/netip"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
-	"github.com/planetmesh/planetmesh/overlay/internal/model/netmap"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // Mapped is the Network of a gateway whose LANs have other addresses in the mesh. Route, Echo and DialContext take and
 // return the addresses of the mesh. The other methods are about packets on the host, and use the addresses of the LANs.
 type Mapped struct {
 	Network
-	Map netmap.Table
+	Map meshtypes.PrefixMap
 }
 
 // Route implements Network.

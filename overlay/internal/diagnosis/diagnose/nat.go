@@ -6,7 +6,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/overlay/internal/host/flowtrace"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
-	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // translations looks for SNAT and masquerade rules that rewrite the traffic from the LANs to other sites. For each LAN it
@@ -14,7 +14,7 @@ import (
 func (s *Service) translations(ctx context.Context, up []*record.Record) (out Result) {
 	lans := s.lans()
 	for _, lan := range lans[:min(len(lans), maxNamed)] {
-		c := s.newCrossing(peerapi.Flow{From: hostOf(lan), To: s.remoteHost(up, lan.Addr()), Protocol: "icmp"}, newToken())
+		c := s.newCrossing(meshtypes.Flow{From: hostOf(lan), To: s.remoteHost(up, lan.Addr()), Protocol: "icmp"}, newToken())
 		c.config.DropBeforeOverlay = true
 		if !c.flow.To.IsValid() || !s.isLANLink(c.in) {
 			continue

@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/host/flowtrace"
-	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // A request is sent up to probeTries times, probeInterval apart.
@@ -27,7 +27,7 @@ func newToken() uint32 {
 }
 
 // newCrossing prepares the observation of a flow whose packets carry token.
-func (s *Service) newCrossing(flow peerapi.Flow, token uint32) *crossing {
+func (s *Service) newCrossing(flow meshtypes.Flow, token uint32) *crossing {
 	c := &crossing{Service: s, flow: flow, in: s.linkTo(flow.From), out: s.linkTo(flow.To)}
 	c.config = flowtrace.Config{
 		Probe: flowtrace.Probe{Protocol: flow.Protocol, Port: flow.Port, Token: token},

@@ -14,7 +14,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/engine"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
-	"github.com/planetmesh/planetmesh/overlay/internal/routing/reconcile"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // The route stage begins a trace. It finds the far gateway, t.far, and the prefix that t.far announces for the
@@ -56,7 +56,7 @@ func (t *tracer) route(ctx context.Context) bool {
 	model := t.cfg.Reconciler.Site()
 	unreachable := t.cfg.Reconciler.Unreachable()
 	// These cases end the stage early, because the flow does not go from this site to another gateway.
-	switch at := slices.IndexFunc(unreachable, func(u reconcile.Unreachable) bool { return u.Prefix.Contains(to) }); {
+	switch at := slices.IndexFunc(unreachable, func(u meshtypes.UnreachableStatus) bool { return u.Prefix.Contains(to) }); {
 	case t.far == nil && at >= 0:
 		u := unreachable[at]
 		return t.stop(stageRoute, "no route", finding.Finding{

@@ -14,17 +14,22 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/host/flowtrace"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
-// Stage is one step of a packet towards its destination. overlay.Stage documents the fields.
+// Stage is one step of a packet towards its destination. JSON-stable.
 type Stage struct {
-	Name    string
-	State   string
-	Text    string
-	Machine string
+	// Name is route, forwarding, acl, path, far-gateway, far-lan, return or near-lan. For a destination at this site,
+	// the single stage lan replaces the four stages from acl to far-lan.
+	Name string `json:"name"`
+	// State is ok, failed or unknown.
+	State string `json:"state"`
+	Text  string `json:"text"`
+	// Machine is the gateway, or the address of the host in whose LAN the stage is; missing for path.
+	Machine string `json:"machine,omitempty"`
 }
 
-// The names and states of stages, which overlay.Stage documents.
+// The names and states of stages, which Stage documents.
 const (
 	stageRoute      = "route"
 	stageForwarding = "forwarding"
@@ -40,13 +45,6 @@ const (
 	failed  = "failed"
 	unknown = "unknown"
 )
-
-// Trace is the result of following a flow, stage by stage.
-type Trace struct {
-	Result
-	Flow   peerapi.Flow
-	Stages []Stage
-}
 
 // tracer follows one flow. Service.Trace calls its stage methods in order. Each stage method adds its Stage and findings
 // to the Trace, and returns whether the trace continues.
@@ -66,7 +64,7 @@ type Trace struct {
 // if the stage could not be tested.
 type tracer struct {
 	*Service
-	Trace
+	Result
 	sourceNamed bool           // the operator has named the source; otherwise the tracer picks a source
 	far         *record.Record // the gateway of the destination; for a destination at this site, a gateway of this site
 	prefix      netip.Prefix   // the prefix that far announces for the destination; invalid if far is only the exit node
@@ -82,16 +80,16 @@ type tracer struct {
 var errLost = errors.New("no answer")
 
 // Trace follows a flow. If the flow has no source, Trace picks a source. It takes up to 20 s.
-func (s *Service) Trace(ctx context.Context, flow peerapi.Flow) Trace {
+func (s *Service) Trace(ctx context.Context, flow meshtypes.Flow) Result {
 	s.cfg.Host.Check()
-	t := &tracer{Service: s, Trace: Trace{Flow: flow}, sourceNamed: flow.From.IsValid()}
+	t := &tracer{Service: s, Result: Result{Flow: flow}, sourceNamed: flow.From.IsValid()}
 	stages := []func(context.Context) bool{t.source, t.route, t.forwarding, t.acl, t.path, t.farGateway, t.farLAN, t.returnPath}
 	for _, stage := range stages {
 		if !stage(ctx) {
 			break
 		}
 	}
-	return t.Trace
+	return t.Result
 }
 
 // addStage appends a Stage, with the machine at which that stage takes place. It always returns true, so that a stage

@@ -22,6 +22,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 func noReply(f *flowtrace.Fates) { f[flowtrace.Reply] = flowtrace.Fate{} }
@@ -38,7 +39,7 @@ func stopsIn(kind flowtrace.Kind, hook fw.Hook, passed bool, drops ...fw.Rule) f
 var forwardRule = fw.Rule{Family: "ip", Table: "filter", Chain: "FORWARD", Position: 1, Iptables: "iptables"}
 
 // outcome has the stages that are not ok.
-func outcome(t Trace) string {
+func outcome(t Result) string {
 	var words []string
 	for _, s := range t.Stages {
 		if s.State != passed {
@@ -135,13 +136,13 @@ func TestTraceNamesMachineAndStage(t *testing.T) {
 			m := newMesh(t)
 			m[2].neighbours = []hostnet.Neighbour{{Addr: host, Interface: "lan0", MAC: hostMAC}}
 			tt.fault(m)
-			flow := peerapi.Flow{To: host, Protocol: tt.protocol}
+			flow := meshtypes.Flow{To: host, Protocol: tt.protocol}
 			if tt.protocol != "icmp" {
 				flow.Port = 22
 			}
 			got := m[1].service.Trace(t.Context(), flow)
-			if outcome(got) != tt.stages || summary(got.Result) != tt.want {
-				t.Errorf("%s: %q with %q, want %q with %q\n%+v", tt.name, outcome(got), summary(got.Result), tt.stages, tt.want, got)
+			if outcome(got) != tt.stages || summary(got) != tt.want {
+				t.Errorf("%s: %q with %q, want %q with %q\n%+v", tt.name, outcome(got), summary(got), tt.stages, tt.want, got)
 			}
 			if n := m[1].observing.Load() + m[2].observing.Load(); n != 0 {
 				t.Errorf("%s: %d observations go on", tt.name, n)
@@ -156,7 +157,7 @@ func TestAnswerOfTheFarGatewayItselfSaysNothingAboutItsLAN(t *testing.T) {
 		m[1].blind = true
 		for _, want := range []string{"far-lan unknown", "far-gateway failed"} {
 			for _, to := range []netip.Addr{m[2].Self.Overlay, m[2].own} {
-				if got := outcome(m[1].service.Trace(t.Context(), peerapi.Flow{To: to, Protocol: "icmp"})); !strings.Contains(got, want) {
+				if got := outcome(m[1].service.Trace(t.Context(), meshtypes.Flow{To: to, Protocol: "icmp"})); !strings.Contains(got, want) {
 					t.Errorf("to %v: stages %s, want %s", to, got, want)
 				}
 			}
@@ -168,7 +169,7 @@ func TestAnswerOfTheFarGatewayItselfSaysNothingAboutItsLAN(t *testing.T) {
 // observed has gateway 2 observe a flow from the LAN of another gateway.
 func observed(t *testing.T, far, from *gateway) (peerapi.Trace, error) {
 	var started, result peerapi.Response
-	flow := peerapi.Flow{From: from.own, To: addr("10.2.0.9"), Protocol: "tcp", Port: 22}
+	flow := meshtypes.Flow{From: from.own, To: addr("10.2.0.9"), Protocol: "tcp", Port: 22}
 	err := far.service.HandleObserve(t.Context(), from.Self.ID, peerapi.Request{Flow: flow}, &started)
 	if err == nil {
 		err = far.service.HandleObserved(t.Context(), from.Self.ID, peerapi.Request{Token: started.Trace.Token}, &result)
@@ -206,7 +207,7 @@ func TestObservationsForPeersAreBounded(t *testing.T) {
 		}{{m[4], 3}, {m[1], 8}} { // the other organisation does not use up the share of this one
 			accepted := 0
 			for range 50 {
-				req := peerapi.Request{Flow: peerapi.Flow{From: tt.from.own, To: addr("10.2.0.9"), Protocol: "icmp"}}
+				req := peerapi.Request{Flow: meshtypes.Flow{From: tt.from.own, To: addr("10.2.0.9"), Protocol: "icmp"}}
 				if err := far.HandleObserve(t.Context(), tt.from.Self.ID, req, &last); err == nil {
 					accepted++
 				} else if !errors.Is(err, errTooOften) {
@@ -239,7 +240,7 @@ func TestTextOfAFarGatewayIsNeverShownAsAFix(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			m := newMesh(t)
 			m[1].alter, m[2].forged = noReply, &forged
-			got := m[1].service.Trace(t.Context(), peerapi.Flow{To: addr("10.2.0.9"), Protocol: "icmp"})
+			got := m[1].service.Trace(t.Context(), meshtypes.Flow{To: addr("10.2.0.9"), Protocol: "icmp"})
 			if all := fmt.Sprint(got); len(got.Findings) != 1 || strings.Contains(all, text) || strings.Contains(all, "\x1b") || strings.Contains(got.Findings[0].Command, "via") {
 				t.Errorf("%+v gives %s", forged, all)
 			}
@@ -249,7 +250,7 @@ func TestTextOfAFarGatewayIsNeverShownAsAFix(t *testing.T) {
 
 func TestFlowInTheNameOfAHostSaysNothingAboutItsFirewall(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		got := newMesh(t)[1].service.Trace(t.Context(), peerapi.Flow{From: addr("10.1.0.2"), To: addr("10.2.0.9"), Protocol: "tcp", Port: 22})
+		got := newMesh(t)[1].service.Trace(t.Context(), meshtypes.Flow{From: addr("10.1.0.2"), To: addr("10.2.0.9"), Protocol: "tcp", Port: 22})
 		if outcome(got) != "near-lan unknown 10.1.0.2" || len(got.Findings) > 0 || !strings.Contains(fmt.Sprint(got.Skipped), "nc -vz -w 3 10.2.0.9 22") {
 			t.Errorf("%+v", got)
 		}
@@ -265,8 +266,8 @@ func TestDeadNextHopIsNotBlamedOnTheHost(t *testing.T) {
 }
 
 func TestSourceWithoutARouteIsAProblem(t *testing.T) {
-	got := newMesh(t)[1].service.Trace(t.Context(), peerapi.Flow{From: addr("192.168.9.9"), To: addr("10.2.0.9"), Protocol: "icmp"})
-	if outcome(got) != "route failed gw1" || summary(got.Result) != "no-route" {
+	got := newMesh(t)[1].service.Trace(t.Context(), meshtypes.Flow{From: addr("192.168.9.9"), To: addr("10.2.0.9"), Protocol: "icmp"})
+	if outcome(got) != "route failed gw1" || summary(got) != "no-route" {
 		t.Errorf("%+v", got)
 	}
 }
@@ -287,7 +288,7 @@ func TestDropInOwnTableNamesTheRuleOfTheACL(t *testing.T) {
 				stopsIn(flowtrace.Request, fw.Prerouting, false, fw.Rule{Ours: true})(f)
 				f[flowtrace.Request].Routed = ""
 			}
-			got := g.service.Trace(t.Context(), peerapi.Flow{From: addr("10.1.0.2"), To: addr(tt.to), Protocol: "tcp", Port: 22})
+			got := g.service.Trace(t.Context(), meshtypes.Flow{From: addr("10.1.0.2"), To: addr(tt.to), Protocol: "tcp", Port: 22})
 			if outcome(got) != tt.stages || !strings.Contains(got.Findings[0].Cause+got.Findings[0].Fix, tt.want) {
 				t.Errorf("%+v: %+v", tt, got)
 			}
@@ -299,7 +300,7 @@ func TestFixOfADenialSaysWhereTheRuleBelongs(t *testing.T) {
 	s := newMesh(t)[1].service
 	trace := tracer{Service: s, far: s.ownRecord()}
 	for rule, want := range map[string]string{"no rule allows this source": "to the ACL", "local rule 1: deny from any to any": "meshd.yaml"} {
-		if got := trace.howToAllow(peerapi.Verdict{Rule: rule}); !strings.Contains(got, want) {
+		if got := trace.howToAllow(meshtypes.Verdict{Rule: rule}); !strings.Contains(got, want) {
 			t.Errorf("%s: %s", rule, got)
 		}
 	}
@@ -310,8 +311,8 @@ func TestAttachedPeerWithoutARouteGetsNoAdviceForALAN(t *testing.T) {
 		g := newMesh(t)[1]
 		g.attached = attachedClient
 		g.answers = &flowtrace.Answers{Sent: true, Own: true}
-		got := g.service.Trace(t.Context(), peerapi.Flow{From: addr("10.1.0.2"), To: addr("10.2.0.9"), Protocol: "tcp", Port: 22})
-		if summary(got.Result) != check.ReturnRoute.String() || got.Findings[0].Fix != fixAttachedRoutes {
+		got := g.service.Trace(t.Context(), meshtypes.Flow{From: addr("10.1.0.2"), To: addr("10.2.0.9"), Protocol: "tcp", Port: 22})
+		if summary(got) != check.ReturnRoute.String() || got.Findings[0].Fix != fixAttachedRoutes {
 			t.Errorf("%+v", got)
 		}
 	})
@@ -341,9 +342,9 @@ func TestTraceNamesTheGatewayOfAnAbsentRouter(t *testing.T) {
 			r.Attached = []record.Attached{{Prefix: netip.MustParsePrefix("10.2.5.0/24")}}
 		}))
 		for to, want := range map[string]string{"10.2.5.9": "attachment-down gw2 meshd status", "10.2.6.9": "no-route"} {
-			got := m[1].service.Trace(t.Context(), peerapi.Flow{To: addr(to), Protocol: "icmp"})
-			if summary(got.Result) != want {
-				t.Errorf("%s: got %q, want %q", to, summary(got.Result), want)
+			got := m[1].service.Trace(t.Context(), meshtypes.Flow{To: addr(to), Protocol: "icmp"})
+			if summary(got) != want {
+				t.Errorf("%s: got %q, want %q", to, summary(got), want)
 			}
 		}
 	})
@@ -355,7 +356,7 @@ func TestSilentAttachedPeerOfAnotherGatewayIsTracedThere(t *testing.T) {
 	trace.far.Attached = []record.Attached{{Prefix: netip.MustParsePrefix("10.2.8.0/24"), Connected: true}}
 	trace.farTrace.Findings = []peerapi.Observed{{Check: check.NoAnswer}}
 	for to, want := range map[string]string{"10.2.8.2": "meshd doctor --from 10.1.0.2 --to 10.2.8.2", "10.2.0.9": ""} {
-		trace.Flow = peerapi.Flow{From: addr("10.1.0.2"), To: addr(to)}
+		trace.Flow = meshtypes.Flow{From: addr("10.1.0.2"), To: addr(to)}
 		if got := trace.farFindings(lanChecks)[0].Command; got != want {
 			t.Errorf("%s: got %q, want %q", to, got, want)
 		}

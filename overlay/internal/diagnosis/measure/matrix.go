@@ -21,7 +21,7 @@ import (
 // destination, and with which round-trip time. Each gateway supplies its own row on request. The cells of a gateway that
 // does not answer stay unknown.
 
-// The values of peerapi.Cell.State, which overlay.CellState documents.
+// The values of peerapi.Cell.State, which core.CellState documents.
 const (
 	stateUp      = "up"
 	stateDown    = "down"

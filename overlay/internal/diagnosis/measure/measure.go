@@ -26,6 +26,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/reconcile"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // Port is the part of link.Port that sends probes.
@@ -42,7 +43,7 @@ type Prober interface {
 // ACL is the part of acl.Service that says which echo requests are allowed.
 type ACL interface {
 	Pingable(ctx context.Context, requester trust.GatewayID, hosts []netip.Addr) []netip.Addr
-	Evaluate(context.Context, peerapi.Flow) (peerapi.Verdict, error)
+	Evaluate(context.Context, meshtypes.Flow) (meshtypes.Verdict, error)
 }
 
 // Config has the dependencies of a Service.

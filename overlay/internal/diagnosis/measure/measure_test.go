@@ -24,6 +24,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers/peerstest"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/reconcile"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state/statetest"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 	"github.com/planetmesh/planetmesh/planet"
 )
 
@@ -55,8 +56,8 @@ func (d denying) Pingable(_ context.Context, _ trust.GatewayID, hosts []netip.Ad
 	return slices.DeleteFunc(slices.Clone(hosts), func(host netip.Addr) bool { return slices.Contains(d, host) })
 }
 
-func (d denying) Evaluate(ctx context.Context, f peerapi.Flow) (peerapi.Verdict, error) {
-	return peerapi.Verdict{Allow: !slices.Contains(d, f.To), Line: 3, Rule: "deny from any to any", Organisation: "planet"}, ctx.Err()
+func (d denying) Evaluate(ctx context.Context, f meshtypes.Flow) (meshtypes.Verdict, error) {
+	return meshtypes.Verdict{Allow: !slices.Contains(d, f.To), Line: 3, Rule: "deny from any to any", Organisation: "planet"}, ctx.Err()
 }
 
 // newService returns the service of site one. Site two answers probes, site three does not; neither has a peer API.

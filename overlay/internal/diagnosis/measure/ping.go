@@ -13,20 +13,23 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // ErrDenied says that an ACL denies the echo requests. Package overlay exports it as overlay.ErrDenied.
 var ErrDenied = errors.New("denied by the ACL")
 
-// PingResult is the result of one Ping. overlay.PingResult documents the fields.
+// PingResult is the result of one Ping.
 type PingResult struct {
-	Gateway string
-	Site    string
-	Path    netip.AddrPort
-	Relayed bool
-	PathRTT time.Duration
-	RTT     time.Duration
-	Via     string
+	Gateway string         `json:"gateway"`
+	Site    string         `json:"site"`
+	Path    netip.AddrPort `json:"path"`              // underlay address in use
+	Relayed bool           `json:"relayed,omitempty"` // through another gateway, which is at Path
+	PathRTT time.Duration  `json:"pathRttNanos"`      // of a probe on that path
+	RTT     time.Duration  `json:"rttNanos,omitempty"`
+	// Via says what RTT measured: "data" is an ICMP echo through the device and WireGuard,
+	// "probe" means that this host cannot send one and RTT is PathRTT.
+	Via string `json:"via"`
 }
 
 // Ping tests the path to a gateway with a probe, and then the tunnel with an echo request. RTT in the result is that of
@@ -71,7 +74,7 @@ func (s *Service) explainLoss(ctx context.Context, to netip.Addr, loss error) er
 	if !errors.Is(loss, context.Canceled) {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), peerapi.Timeout)
 		defer cancel()
-		if v, err := s.cfg.ACL.Evaluate(ctx, peerapi.Flow{From: s.cfg.Self.Overlay, To: to, Protocol: "icmp"}); err == nil && !v.Allow {
+		if v, err := s.cfg.ACL.Evaluate(ctx, meshtypes.Flow{From: s.cfg.Self.Overlay, To: to, Protocol: "icmp"}); err == nil && !v.Allow {
 			if v.Line != 0 {
 				v.Rule = fmt.Sprintf("line %d: %s", v.Line, v.Rule)
 			}

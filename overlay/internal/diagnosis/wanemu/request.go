@@ -13,6 +13,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/text/textfmt"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 	"github.com/planetmesh/planetmesh/planet"
 )
 
@@ -29,23 +30,17 @@ const Timeout = 5 * time.Second
 // ErrImpairment is wrapped by the errors for an invalid impairment. Package overlay exports it as overlay.ErrImpairment.
 var ErrImpairment = errors.New("impairment")
 
-// Result is the answer of one gateway to Impair. overlay.Impaired documents the fields.
-type Result struct {
-	Gateway, Site, Error string
-	Impairments          []peerapi.ImpairmentStatus
-}
-
 // Impair splits a request by gateway, and sends each gateway its part. It returns the impairments that those gateways have
 // afterwards.
 //
 // An impairment with From goes to all gateways of the site From. An impairment without From goes to this gateway, or with
 // req.All to every gateway outside the destination site. A request without impairments only lists the impairments, or with
 // req.Clear removes all of them. It also goes to this gateway, or with req.All to every gateway.
-func (s *Service) Impair(ctx context.Context, req peerapi.ImpairRequest) ([]Result, error) {
+func (s *Service) Impair(ctx context.Context, req meshtypes.ImpairRequest) ([]meshtypes.Impaired, error) {
 	if err := s.check(req); err != nil {
 		return nil, err
 	}
-	bySite := make(map[string][]peerapi.Impairment) // by From; "" has the impairments that name no site
+	bySite := make(map[string][]meshtypes.Impairment) // by From; "" has the impairments that name no site
 	for _, i := range req.Impairments {
 		from := i.From
 		fromAllSites := from == "" && req.All
@@ -56,13 +51,13 @@ func (s *Service) Impair(ctx context.Context, req peerapi.ImpairRequest) ([]Resu
 		bySite[from] = append(bySite[from], i)
 	}
 	var gateways []*record.Record
-	var parts []peerapi.ImpairRequest
+	var parts []meshtypes.ImpairRequest
 	for _, r := range s.cfg.Registry.Members() {
 		site := r.Chain.Certificate.Site
 		isDefaultTarget := req.All || r.ID == s.cfg.Self.ID
-		part := peerapi.ImpairRequest{For: req.For, Clear: req.Clear, Impairments: bySite[site]}
+		part := meshtypes.ImpairRequest{For: req.For, Clear: req.Clear, Impairments: bySite[site]}
 		if isDefaultTarget {
-			toOwnSite := func(i peerapi.Impairment) bool { return i.To == site }
+			toOwnSite := func(i meshtypes.Impairment) bool { return i.To == site }
 			part.Impairments = slices.DeleteFunc(slices.Concat(bySite[""], bySite[site]), toOwnSite)
 		}
 		listsOrClearsAll := isDefaultTarget && len(req.Impairments) == 0
@@ -71,17 +66,19 @@ func (s *Service) Impair(ctx context.Context, req peerapi.ImpairRequest) ([]Resu
 			parts = append(parts, part)
 		}
 	}
-	out := make([]Result, len(gateways))
+	out := make([]meshtypes.Impaired, len(gateways))
 	requestFor := func(i int) peerapi.Request { return peerapi.Request{Op: peerapi.OpImpair, Impair: parts[i]} }
 	for i, result := range s.cfg.API.AskAll(ctx, Timeout, gateways, requestFor) {
 		c := gateways[i].Chain.Certificate
-		out[i] = Result{Gateway: c.Gateway, Site: c.Site, Error: peerapi.Explain(result.Err), Impairments: result.Response.Impairments}
+		out[i] = meshtypes.Impaired{
+			Gateway: c.Gateway, Site: c.Site, Error: peerapi.Explain(result.Err), Impairments: result.Response.Impairments,
+		}
 	}
 	return out, nil
 }
 
 // check validates the values of a request, and then that its sites are in the mesh.
-func (s *Service) check(req peerapi.ImpairRequest) error {
+func (s *Service) check(req meshtypes.ImpairRequest) error {
 	if err := checkValues(req); err != nil {
 		return err
 	}
@@ -102,7 +99,7 @@ func (s *Service) check(req peerapi.ImpairRequest) error {
 }
 
 // checkValues validates the duration and the impairments of a request that adds impairments.
-func checkValues(req peerapi.ImpairRequest) error {
+func checkValues(req meshtypes.ImpairRequest) error {
 	if req.Clear || len(req.Impairments) == 0 {
 		return nil
 	}
@@ -118,7 +115,7 @@ func checkValues(req peerapi.ImpairRequest) error {
 }
 
 // checkImpairment validates the form of the destination, and the properties of the link.
-func checkImpairment(i peerapi.Impairment) error {
+func checkImpairment(i meshtypes.Impairment) error {
 	switch p := prefixOf(i); {
 	case !p.IsValid() && (i.To == "" || strings.ContainsAny(i.To, "/:")): // missing, or a malformed prefix
 		return errors.New("want a site, or a prefix such as 192.168.20.0/24")
@@ -131,7 +128,7 @@ func checkImpairment(i peerapi.Impairment) error {
 }
 
 // prefixOf returns the destination of an impairment as a prefix, or the zero Prefix if the destination is not a prefix.
-func prefixOf(i peerapi.Impairment) netip.Prefix {
+func prefixOf(i meshtypes.Impairment) netip.Prefix {
 	p, _ := netip.ParsePrefix(i.To)
 	return p
 }

@@ -36,6 +36,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 	"github.com/planetmesh/planetmesh/planet"
 )
 
@@ -74,7 +75,7 @@ type Service struct {
 
 // rule is an impairment in effect.
 type rule struct {
-	peerapi.Impairment
+	meshtypes.Impairment
 	by    requester
 	until time.Time
 }
@@ -149,7 +150,7 @@ func (s *Service) HandleImpair(_ context.Context, from trust.GatewayID, req peer
 		counts := shaper.Counts()
 		for _, to := range slices.Sorted(maps.Keys(s.rules)) {
 			r, c := s.rules[to], counts[to]
-			resp.Impairments = append(resp.Impairments, peerapi.ImpairmentStatus{
+			resp.Impairments = append(resp.Impairments, meshtypes.ImpairmentStatus{
 				Impairment: r.Impairment, By: r.by.gateway, Left: time.Until(r.until),
 				Packets: c.Packets, Lost: c.Lost, Overflow: c.Overflow,
 			})
@@ -161,7 +162,7 @@ func (s *Service) HandleImpair(_ context.Context, from trust.GatewayID, req peer
 // changeLocked authorizes and validates a request of the gateway from, and then applies the request. Without Clear, each
 // impairment replaces the rule for its destination. With Clear, each impairment removes the rule for its destination.
 // Clear removes all rules if the request has no impairment, or an impairment without a destination.
-func (s *Service) changeLocked(from trust.GatewayID, req peerapi.ImpairRequest) error {
+func (s *Service) changeLocked(from trust.GatewayID, req meshtypes.ImpairRequest) error {
 	by, err := s.authorizeLocked(from)
 	switch {
 	case req.Clear && len(s.rules) == 0: // nothing to clear, so no permission is needed

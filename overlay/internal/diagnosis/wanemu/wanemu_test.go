@@ -17,6 +17,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers/peerstest"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state/statetest"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 	"github.com/planetmesh/planetmesh/planet"
 )
 
@@ -52,20 +53,21 @@ func newMesh(t *testing.T) (beds []*Service, requests *peerstest.Calls) {
 func TestInvalidRequestIsSentToNoGateway(t *testing.T) {
 	beds, requests := newMesh(t)
 	for name, tt := range map[string]struct {
-		peerapi.Impairment
+		meshtypes.Impairment
 		duration time.Duration
 	}{
-		"no duration":         {peerapi.Impairment{To: "two"}, 0},
-		"too long":            {peerapi.Impairment{To: "two"}, MaxDuration + 1},
-		"no destination":      {peerapi.Impairment{}, time.Hour},
-		"unknown destination": {peerapi.Impairment{To: "four"}, time.Hour},
-		"unknown source":      {peerapi.Impairment{From: "four", To: "two"}, time.Hour},
-		"own site":            {peerapi.Impairment{To: "one"}, time.Hour},
-		"host bits":           {peerapi.Impairment{To: "10.2.0.1/16"}, time.Hour},
-		"control of a prefix": {peerapi.Impairment{To: "10.2.0.0/16", Control: true}, time.Hour},
-		"loss above 100 %":    {peerapi.Impairment{To: "two", Link: planet.Link{Loss: 2}}, time.Hour},
+		"no duration":         {meshtypes.Impairment{To: "two"}, 0},
+		"too long":            {meshtypes.Impairment{To: "two"}, MaxDuration + 1},
+		"no destination":      {meshtypes.Impairment{}, time.Hour},
+		"unknown destination": {meshtypes.Impairment{To: "four"}, time.Hour},
+		"unknown source":      {meshtypes.Impairment{From: "four", To: "two"}, time.Hour},
+		"own site":            {meshtypes.Impairment{To: "one"}, time.Hour},
+		"host bits":           {meshtypes.Impairment{To: "10.2.0.1/16"}, time.Hour},
+		"control of a prefix": {meshtypes.Impairment{To: "10.2.0.0/16", Control: true}, time.Hour},
+		"loss above 100 %":    {meshtypes.Impairment{To: "two", Link: planet.Link{Loss: 2}}, time.Hour},
 	} {
-		if _, err := beds[0].Impair(t.Context(), peerapi.ImpairRequest{Impairments: []peerapi.Impairment{tt.Impairment}, For: tt.duration}); !errors.Is(err, ErrImpairment) {
+		if _, err := beds[0].Impair(t.Context(),
+			meshtypes.ImpairRequest{Impairments: []meshtypes.Impairment{tt.Impairment}, For: tt.duration}); !errors.Is(err, ErrImpairment) {
 			t.Errorf("%s: got %v, want ErrImpairment", name, err)
 		}
 		requests.Want(t, name)
@@ -75,8 +77,8 @@ func TestInvalidRequestIsSentToNoGateway(t *testing.T) {
 func TestEachGatewayGetsItsPartAndReportsWhyNothingChanged(t *testing.T) {
 	beds, requests := newMesh(t)
 	beds[2].SetAllow([]string{"planet"})
-	results, err := beds[0].Impair(t.Context(), peerapi.ImpairRequest{
-		All: true, For: time.Hour, Impairments: []peerapi.Impairment{{To: "two", Link: delay}, {From: "two", To: "three", Link: delay}},
+	results, err := beds[0].Impair(t.Context(), meshtypes.ImpairRequest{
+		All: true, For: time.Hour, Impairments: []meshtypes.Impairment{{To: "two", Link: delay}, {From: "two", To: "three", Link: delay}},
 	})
 	if got := slices.Sorted(slices.Values(requests.Take())); err != nil || !slices.Equal(got, []string{"one>two", "three>two", "two>three"}) {
 		t.Fatalf("sent %q, %v", got, err)
@@ -108,7 +110,7 @@ func TestOnlyAllowedOrganisationsMayImpair(t *testing.T) {
 func TestPrefixRuleWinsOverSiteRuleAndSiteRuleOverEverywhere(t *testing.T) {
 	rules, p := make(map[string]rule), netip.MustParsePrefix
 	for _, to := range []string{"10.2.0.0/16", "two", Everywhere} {
-		rules[to] = rule{Impairment: peerapi.Impairment{To: to, Link: delay}}
+		rules[to] = rule{Impairment: meshtypes.Impairment{To: to, Link: delay}}
 	}
 	one, two, three := trust.GatewayID{1}, trust.GatewayID{2}, trust.GatewayID{3}
 	plan := classify(rules, engine.Desired{

@@ -4,15 +4,15 @@ import (
 	"net/netip"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
-	"github.com/planetmesh/planetmesh/overlay/internal/model/netmap"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // localAddresses relates the addresses that an ACL names to the addresses that packets have inside the site, before
 // NAT. The zero value translates nothing.
 type localAddresses struct {
-	mapping    netmap.Table   // the 1:1 NAT between the LANs and the mesh
-	source     netip.Addr     // the address that the containers have in the mesh
-	containers []netip.Prefix // the subnets whose sources are translated to source
+	mapping    meshtypes.PrefixMap // the 1:1 NAT between the LANs and the mesh
+	source     netip.Addr          // the address that the containers have in the mesh
+	containers []netip.Prefix      // the subnets whose sources are translated to source
 }
 
 // prefixesOf returns the local addresses for a prefix p of the mesh. An invalid p stands for all addresses.

@@ -10,9 +10,9 @@ import (
 	"testing"
 
 	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
-	"github.com/planetmesh/planetmesh/overlay/internal/model/netmap"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // observer has the hits by line, and the line that has denied each flow.
@@ -43,7 +43,7 @@ func TestACLAppliesToAttachedPeersAndCountsEachLine(t *testing.T) {
 	p, seen := netip.MustParsePrefix, &observer{hits: make(map[int]uint64)}
 	d := Desired{
 		Attached: []Attached{{Link: "wg0", MTU: 1400}}, OtherSites: []netip.Prefix{p("192.168.20.0/24")},
-		Map: netmap.Table{{LAN: p("192.168.10.0/24"), Mesh: p("10.200.7.0/24")}},
+		Map: meshtypes.PrefixMap{{LAN: p("192.168.10.0/24"), Mesh: p("10.200.7.0/24")}},
 		Policy: mustFilter(t, `allow from 10.66.0.7 to 10.200.7.2 tcp 443
 			allow from 192.168.0.0/16 to 10.66.0.7 tcp 23
 			allow from 10.200.7.2 to 10.66.0.7 tcp 80

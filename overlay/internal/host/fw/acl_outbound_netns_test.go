@@ -10,9 +10,9 @@ import (
 	"testing"
 
 	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
-	"github.com/planetmesh/planetmesh/overlay/internal/model/netmap"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 func TestOutboundRulesAndTheDestinationInternet(t *testing.T) {
@@ -38,7 +38,7 @@ func TestOutboundRulesAndTheDestinationInternet(t *testing.T) {
 	seen := &observer{hits: make(map[int]uint64)}
 	filter.Observer = seen
 	f := mustOpen(t, "pm0")
-	mustApply(t, f, Desired{Policy: filter, Map: netmap.Table{{LAN: p("192.168.10.0/24"), Mesh: p("10.200.7.0/24")}}})
+	mustApply(t, f, Desired{Policy: filter, Map: meshtypes.PrefixMap{{LAN: p("192.168.10.0/24"), Mesh: p("10.200.7.0/24")}}})
 	check := func(from, to *peer, address string, allowed bool) {
 		t.Helper()
 		if _, _, err := connect(t, from, to, address); (err == nil) != allowed {

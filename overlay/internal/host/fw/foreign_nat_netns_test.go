@@ -11,7 +11,7 @@ import (
 	"testing"
 
 	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
-	"github.com/planetmesh/planetmesh/overlay/internal/model/netmap"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // engine is what runs containers or virtual machines on the gateway, with the
@@ -267,7 +267,9 @@ func TestPublishedPortWorksAtAMappedAddress(t *testing.T) {
 	sh(t, `nft 'table inet ports { chain in { type nat hook prerouting priority dstnat;
 		fib daddr type local tcp dport 8080 dnat ip to 192.168.10.2:80; fib daddr type local tcp dport 8080 dnat ip6 to [fd10::2]:80; }; }'`)
 	prefix := netip.MustParsePrefix
-	table := netmap.Table{{LAN: prefix("192.168.10.0/24"), Mesh: prefix("10.200.1.0/24")}, {LAN: prefix("fd10::/64"), Mesh: prefix("fd77::/64")}}
+	table := meshtypes.PrefixMap{
+		{LAN: prefix("192.168.10.0/24"), Mesh: prefix("10.200.1.0/24")}, {LAN: prefix("fd10::/64"), Mesh: prefix("fd77::/64")},
+	}
 	mustApply(t, mustOpen(t, "pm0"), Desired{Restrict: true, Prefixes: []netip.Prefix{table[0].LAN, table[1].LAN}, Map: table})
 	var server net.Listener
 	if err := lan.do(func() (err error) { server, err = net.Listen("tcp", ":80"); return err }); err != nil {

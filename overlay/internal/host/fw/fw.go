@@ -9,9 +9,9 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
-	"github.com/planetmesh/planetmesh/overlay/internal/model/netmap"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/fdset"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // TableName returns the name of our table, of family inet, for an overlay
@@ -104,7 +104,7 @@ type Desired struct {
 	// Unjoined are the senders that are exempt from Ports: this process receives their WireGuard packets, not the kernel.
 	Unjoined []netip.AddrPort
 	// Map translates between the LANs and the mesh. Prefixes has the LAN side of the mapping.
-	Map netmap.Table
+	Map meshtypes.PrefixMap
 	// Policy is the ACL for connections out of the overlay, also to this host, and for connections from and to Attached.
 	Policy policy.Filter
 	// OtherSites are the addresses of Remote that are not of this site or host. Only a Policy with Attached needs them.

@@ -13,7 +13,7 @@ import (
 // maxDescribed bounds the text of the routes: a router may have a million.
 const maxDescribed = 4 << 20
 
-// Describe lists the host's addresses, routes and rules as text for a bug report. It implements overlay.DescribeHost.
+// Describe lists the host's addresses, routes and rules as text for a bug report. It implements core.DescribeHost.
 func Describe() (map[string]string, error) {
 	var errs [4]error
 	parts := make(map[string]string)

@@ -4,5 +4,5 @@ package hostnet
 
 import "errors"
 
-// Describe implements overlay.DescribeHost.
+// Describe implements core.DescribeHost.
 func Describe() (map[string]string, error) { return nil, errors.ErrUnsupported }

@@ -129,23 +129,6 @@ var ErrClosed = fmt.Errorf("host network: %w", net.ErrClosed)
 // and what to do.
 var ErrJournal = errors.New("journal not usable")
 
-// SettingsError says that forwarding is off and that this process cannot switch it on, as in most containers.
-type SettingsError struct {
-	// Settings are the sysctls that the operator has to set outside of the container, as name=value for sysctl(8).
-	Settings []string
-	// Err is the reason why this process cannot write the settings.
-	Err error
-}
-
-// Error names all settings.
-func (e *SettingsError) Error() string {
-	return fmt.Sprintf("forwarding is off, and kernel settings cannot be changed from here; set outside of the container: %s",
-		strings.Join(e.Settings, " "))
-}
-
-// Unwrap returns Err.
-func (e *SettingsError) Unwrap() error { return e.Err }
-
 // Config names the overlay interface and the journal of a Host.
 type Config struct {
 	// Link is the name of the overlay interface. It need not exist yet when
@@ -248,13 +231,14 @@ type Route struct {
 
 // LANRoute is a prefix that is reached through a host of a LAN. The interface
 // is the one with the smallest network that has Via in it.
+// The route is not announced. Its JSON form is part of the control socket and of a takeover.
 type LANRoute struct {
 	// Prefix is the destination, without bits below its length. It may not be
 	// a default route.
-	Prefix netip.Prefix
+	Prefix netip.Prefix `json:"prefix"`
 	// Via is the next hop, of the same family, outside of Prefix, not
 	// link-local.
-	Via netip.Addr
+	Via netip.Addr `json:"via"`
 }
 
 // validate says everything that is wrong with the desired state at once.

@@ -10,6 +10,8 @@ import (
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
+
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // enabledByUs is the value that we write to switch forwarding on. The kernel takes every number but 0 for "on"
@@ -153,7 +155,7 @@ func (h *Host) writeSettings(settings []wantedSetting) error {
 	}
 	if len(todo) > 0 {
 		if err := h.sys.writable(todo[0].key); err != nil {
-			return errors.Join(append(errs, &SettingsError{Settings: h.sysctlsForOperator(todo), Err: err})...)
+			return errors.Join(append(errs, &meshtypes.SettingsError{Settings: h.sysctlsForOperator(todo), Err: err})...)
 		}
 	}
 	if err := h.commitJournal(next); err != nil {

@@ -12,6 +12,8 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 	"golang.org/x/sys/unix"
+
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // forwards reports whether the host forwards what comes in by lan0.
@@ -240,7 +242,7 @@ func TestReadOnlySettingsAreNamed(t *testing.T) {
 		before := settled(t)
 		h := mustOpen(t, cfg, c.sys)
 		err := h.Apply(t.Context(), fullDesired())
-		missing, ok := errors.AsType[*SettingsError](err)
+		missing, ok := errors.AsType[*meshtypes.SettingsError](err)
 		if !ok || !errors.Is(err, unix.EROFS) || !strings.Contains(err.Error(), strings.Join(c.settings, " ")) {
 			t.Fatalf("%s: Apply = %v", name, err)
 		}

@@ -1,18 +1,22 @@
 package declared
 
-import "slices"
+import (
+	"slices"
+
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
+)
 
 // Addition records a gateway or a pool that a file has added or changed, for the rollback of that file.
 // Either Gateway or Pool is set. Its JSON form is stored.
 type Addition struct {
-	Gateway string    `json:"gateway,omitempty"`
-	Before  *Gateway  `json:"before,omitempty"` // the earlier grants of Gateway; nil if the gateway is new
-	Pool    *SitePool `json:"pool,omitempty"`
+	Gateway string                     `json:"gateway,omitempty"`
+	Before  *meshtypes.DeclaredGateway `json:"before,omitempty"` // the earlier grants of Gateway; nil if the gateway is new
+	Pool    *SitePool                  `json:"pool,omitempty"`
 }
 
 // Additions returns the gateways and pools that are new in after, and the gateways whose grants differ from before.
-func Additions(before, after []Site) (additions []Addition) {
-	gateways := make(map[string]Gateway)
+func Additions(before, after []meshtypes.DeclaredSite) (additions []Addition) {
+	gateways := make(map[string]meshtypes.DeclaredGateway)
 	pools := make(map[SitePool]bool)
 	for _, s := range before {
 		for _, g := range s.Gateways {
@@ -26,7 +30,7 @@ func Additions(before, after []Site) (additions []Addition) {
 		for _, g := range s.Gateways {
 			if had, known := gateways[g.Name]; !known {
 				additions = append(additions, Addition{Gateway: g.Name})
-			} else if !had.Equal(g) {
+			} else if !EqualGateways(had, g) {
 				additions = append(additions, Addition{Gateway: g.Name, Before: &had})
 			}
 		}
@@ -41,8 +45,8 @@ func Additions(before, after []Site) (additions []Addition) {
 
 // Undo returns the sites as they were before the additions. It drops new gateways and pools, and restores the grants of
 // changed gateways. If several additions concern one gateway, the first of them has the original grants.
-func Undo(sites []Site, additions []Addition) []Site {
-	original := make(map[string]*Gateway) // by name; nil for a new gateway
+func Undo(sites []meshtypes.DeclaredSite, additions []Addition) []meshtypes.DeclaredSite {
+	original := make(map[string]*meshtypes.DeclaredGateway) // by name; nil for a new gateway
 	added := make(map[SitePool]bool)
 	// The loop runs backwards, so that the first addition of a gateway overwrites the later ones.
 	for _, a := range slices.Backward(additions) {
@@ -52,9 +56,9 @@ func Undo(sites []Site, additions []Addition) []Site {
 			original[a.Gateway] = a.Before
 		}
 	}
-	out := []Site{} // not nil, which would mean that nothing is said about membership
+	out := []meshtypes.DeclaredSite{} // not nil, which would mean that nothing is said about membership
 	for _, s := range sites {
-		kept := Site{Name: s.Name}
+		kept := meshtypes.DeclaredSite{Name: s.Name}
 		for _, g := range s.Gateways {
 			if before, changed := original[g.Name]; !changed {
 				kept.Gateways = append(kept.Gateways, g)
@@ -62,7 +66,7 @@ func Undo(sites []Site, additions []Addition) []Site {
 				kept.Gateways = append(kept.Gateways, *before)
 			}
 		}
-		kept.Pools = slices.DeleteFunc(slices.Clone(s.Pools), func(p Pool) bool { return added[SitePool{s.Name, p}] })
+		kept.Pools = slices.DeleteFunc(slices.Clone(s.Pools), func(p meshtypes.DeclaredPool) bool { return added[SitePool{s.Name, p}] })
 		out = append(out, kept)
 	}
 	return out

@@ -7,11 +7,12 @@ import (
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/wire"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // Check validates sites without the state of an issuer: the names, duplicates, the prefixes, and the number of gateways
 // and pools. It returns the first error.
-func Check(sites []Site) error {
+func Check(sites []meshtypes.DeclaredSite) error {
 	seen := make(map[string]bool)
 	// checkEntry checks the name of a site, gateway or pool, and refuses a duplicate. what identifies the entry, as in "site lima".
 	checkEntry := func(what, name string) error {

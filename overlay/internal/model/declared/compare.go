@@ -13,16 +13,11 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
-// Source is the position of a description's ACL in its file, for error messages.
-type Source struct {
-	File    string
-	ACLLine int // the line of the file at which the ACL begins; zero counts from the ACL's own first line
-}
-
-// Parse parses an ACL. Its messages name positions in s.File, unless s.ACLLine is zero.
-func (s Source) Parse(acl string) (*policy.File, error) {
+// ParseACL parses an ACL. Its messages name positions in s.File, unless s.ACLLine is zero.
+func ParseACL(s meshtypes.FileSource, acl string) (*policy.File, error) {
 	if s.ACLLine == 0 {
 		return policy.ParseFile("acl", acl)
 	}
@@ -31,8 +26,8 @@ func (s Source) Parse(acl string) (*policy.File, error) {
 
 // Comparison is the result of Compare.
 type Comparison struct {
-	Changes     []Change        // the lines that differ
-	Connections []policy.Change // the connections whose verdict differs
+	Changes     []string                     // the lines that differ
+	Connections []meshtypes.ConnectionChange // the connections whose verdict differs
 	Warnings    []string
 	Digest      string // identifies the later ACL together with its boundary
 }
@@ -46,19 +41,22 @@ const Incomplete = "the list of connections is not complete, because the members
 //
 // Compare needs no running mesh. It builds the members from the sites of the descriptions. A file does not describe other
 // organisations, so invented members, the stand-ins, represent them.
-func Compare(ctx context.Context, before, after Organisation, beforeSource, afterSource Source) (Comparison, error) {
+func Compare(ctx context.Context, before, after Organisation, beforeSource, afterSource meshtypes.FileSource) (Comparison, error) {
 	if before.Name != after.Name {
 		return Comparison{}, fmt.Errorf("%s is for organisation %s, and %s is for %s", beforeSource.File, before.Name, afterSource.File, after.Name)
 	}
-	old, errOld := beforeSource.Parse(before.ACL)
-	next, errNext := afterSource.Parse(after.ACL)
+	old, errOld := ParseACL(beforeSource, before.ACL)
+	next, errNext := ParseACL(afterSource, after.ACL)
 	if err := errors.Join(errOld, errNext); err != nil {
 		return Comparison{}, err
 	}
-	out := Comparison{Changes: Changes(before, after), Digest: after.Boundary.Digest(next.Text, after.Name)}
+	out := Comparison{Digest: after.Boundary.Digest(next.Text, after.Name)}
+	for _, c := range Changes(before, after) {
+		out.Changes = append(out.Changes, c.String())
+	}
 	// A description without sites says nothing about the members, so it takes the sites of the other description.
 	if after.Sites == nil && before.Sites != nil {
-		out.Changes = append(out.Changes, Change{Removed, Line{Text: "the key sites, so apply no longer compares the members"}})
+		out.Changes = append(out.Changes, Change{Removed, Line{Text: "the key sites, so apply no longer compares the members"}}.String())
 		after.Sites = before.Sites
 	}
 	if before.Sites == nil {
@@ -115,7 +113,7 @@ func (o Organisation) mesh(others []policy.Member) policy.Mesh {
 			add(member)
 		}
 		for _, p := range s.Pools {
-			member := newMember(o.Name, s.Name, SitePool{s.Name, p}.String(), p.Prefixes())
+			member := newMember(o.Name, s.Name, SitePool{s.Name, p}.String(), PoolPrefixes(p))
 			member.Standalone = true // the members of a pool are not connected to the networks of their site
 			add(member)
 		}

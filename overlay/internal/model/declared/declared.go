@@ -12,6 +12,7 @@ import (
 	"strings"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // Organisation is the content of a file.
@@ -20,37 +21,13 @@ type Organisation struct {
 	Issuers  []string
 	Boundary policy.Boundary
 	ACL      string
-	Sites    []Site // nil: the file says nothing about membership
-}
-
-// Site has the permanent gateways and the pools of one site. It mirrors overlay.DeclaredSite.
-type Site struct {
-	Name     string
-	Gateways []Gateway
-	Pools    []Pool
-}
-
-// Gateway is a permanent member, or a ticket for such a member. Its JSON form is stored.
-type Gateway struct {
-	Name     string         `json:"name"`
-	Prefixes []netip.Prefix `json:"prefixes,omitempty"`
-	Relay    bool           `json:"relay,omitempty"`
-	Exit     bool           `json:"exit,omitempty"`
-	Domains  []string       `json:"domains,omitempty"`
-}
-
-// Pool admits the members of reusable or ephemeral tickets. It mirrors overlay.DeclaredPool. Its JSON form is stored.
-type Pool struct {
-	Name      string       `json:"name"`            // the beginning of the members' names
-	Prefix    netip.Prefix `json:"prefix,omitzero"` // the members' addresses; zero if the pool assigns none
-	Ephemeral bool         `json:"ephemeral,omitempty"`
-	Leaf      bool         `json:"leaf,omitempty"`
+	Sites    []meshtypes.DeclaredSite // nil: the file says nothing about membership
 }
 
 // SitePool is a pool together with the name of its site. All fields together identify the pool. Its JSON form is stored.
 type SitePool struct {
 	Site string `json:"site"`
-	Pool
+	meshtypes.DeclaredPool
 }
 
 // String names the pool with all its settings.
@@ -68,9 +45,9 @@ func (p SitePool) String() string {
 	return text
 }
 
-// Without returns the prefixes and roles that g has and other lacks.
-func (g Gateway) Without(other Gateway) Gateway {
-	return Gateway{
+// GrantsWithout returns the prefixes and roles that g has and other lacks.
+func GrantsWithout(g, other meshtypes.DeclaredGateway) meshtypes.DeclaredGateway {
+	return meshtypes.DeclaredGateway{
 		Name:     g.Name,
 		Prefixes: subtract(g.Prefixes, other.Prefixes),
 		Relay:    g.Relay && !other.Relay,
@@ -79,29 +56,31 @@ func (g Gateway) Without(other Gateway) Gateway {
 	}
 }
 
-// IsEmpty reports whether the gateway has neither a prefix nor a role.
-func (g Gateway) IsEmpty() bool { return len(g.Prefixes)+len(g.Domains) == 0 && !g.Relay && !g.Exit }
+// HasNoGrants reports whether the gateway has neither a prefix nor a role.
+func HasNoGrants(g meshtypes.DeclaredGateway) bool {
+	return len(g.Prefixes)+len(g.Domains) == 0 && !g.Relay && !g.Exit
+}
 
-// Equal ignores the order of prefixes and domains.
-func (g Gateway) Equal(other Gateway) bool {
-	return g.Name == other.Name && g.Without(other).IsEmpty() && other.Without(g).IsEmpty()
+// EqualGateways ignores the order of prefixes and domains.
+func EqualGateways(g, other meshtypes.DeclaredGateway) bool {
+	return g.Name == other.Name && HasNoGrants(GrantsWithout(g, other)) && HasNoGrants(GrantsWithout(other, g))
 }
 
 func subtract[T comparable](all, gone []T) []T {
 	return slices.DeleteFunc(slices.Clone(all), func(v T) bool { return slices.Contains(gone, v) })
 }
 
-// Prefixes returns the prefix of the pool, if the pool has a prefix.
-func (p Pool) Prefixes() []netip.Prefix {
+// PoolPrefixes returns the prefix of the pool, if the pool has a prefix.
+func PoolPrefixes(p meshtypes.DeclaredPool) []netip.Prefix {
 	if !p.Prefix.IsValid() {
 		return nil
 	}
 	return []netip.Prefix{p.Prefix}
 }
 
-// Fits reports whether a permanent gateway could be a member of the pool: its name is the pool's name with a number, such
+// FitsPool reports whether a permanent gateway could be a member of the pool: its name is the pool's name with a number, such
 // as "web-3", and it has an address from the pool's prefix, if there is one. No permanent gateway fits an ephemeral pool.
-func (p Pool) Fits(g Gateway) bool {
+func FitsPool(p meshtypes.DeclaredPool, g meshtypes.DeclaredGateway) bool {
 	number, hasName := strings.CutPrefix(g.Name, p.Name+"-")
 	isNumbered := hasName && strings.Trim(number, "0123456789") == ""
 	hasAddress := !p.Prefix.IsValid() || slices.ContainsFunc(g.Prefixes, p.Prefix.Overlaps)
@@ -109,10 +88,12 @@ func (p Pool) Fits(g Gateway) bool {
 }
 
 // Sort orders the sites, and the gateways and pools of each site.
-func Sort(sites []Site) {
-	slices.SortFunc(sites, func(a, b Site) int { return cmp.Compare(a.Name, b.Name) })
+func Sort(sites []meshtypes.DeclaredSite) {
+	slices.SortFunc(sites, func(a, b meshtypes.DeclaredSite) int { return cmp.Compare(a.Name, b.Name) })
 	for _, s := range sites {
-		slices.SortFunc(s.Gateways, func(a, b Gateway) int { return cmp.Compare(a.Name, b.Name) })
-		slices.SortFunc(s.Pools, func(a, b Pool) int { return cmp.Compare(SitePool{Pool: a}.String(), SitePool{Pool: b}.String()) })
+		slices.SortFunc(s.Gateways, func(a, b meshtypes.DeclaredGateway) int { return cmp.Compare(a.Name, b.Name) })
+		slices.SortFunc(s.Pools, func(a, b meshtypes.DeclaredPool) int {
+			return cmp.Compare(SitePool{DeclaredPool: a}.String(), SitePool{DeclaredPool: b}.String())
+		})
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 func withRules(rules []string) Organisation { return Organisation{ACL: strings.Join(rules, "\n")} }
@@ -174,9 +175,11 @@ func FuzzParseBase(f *testing.F) {
 }
 
 func TestCompareKnowsOtherOrganisationsOnlyFromTheFiles(t *testing.T) {
-	sites := []Site{{Name: "lab", Gateways: []Gateway{{Name: "gw", Prefixes: []netip.Prefix{netip.MustParsePrefix("10.20.1.0/24")}}}}}
+	sites := []meshtypes.DeclaredSite{
+		{Name: "lab", Gateways: []meshtypes.DeclaredGateway{{Name: "gw", Prefixes: []netip.Prefix{netip.MustParsePrefix("10.20.1.0/24")}}}},
+	}
 	const known = "allow from site:eth-old to any icmp\n"
-	boundary := policy.Boundary{Deny: true, Imports: []policy.Import{{Prefix: netip.MustParsePrefix("10.0.0.0/8")}}}
+	boundary := policy.Boundary{Deny: true, Imports: []meshtypes.Import{{Prefix: netip.MustParsePrefix("10.0.0.0/8")}}}
 	before := Organisation{Name: "uni", Boundary: boundary, ACL: known, Sites: sites}
 	for rules, want := range map[string]string{
 		"allow from org:eth to site:lab tcp 443":                         "{true org:eth lab (10.20.1.0/24) tcp 443}",
@@ -193,7 +196,7 @@ func TestCompareKnowsOtherOrganisationsOnlyFromTheFiles(t *testing.T) {
 	} {
 		after := before
 		after.ACL = known + rules
-		c, err := Compare(t.Context(), before, after, Source{"old", 7}, Source{"f", 7})
+		c, err := Compare(t.Context(), before, after, meshtypes.FileSource{File: "old", ACLLine: 7}, meshtypes.FileSource{File: "f", ACLLine: 7})
 		if got := fmt.Sprint(c.Connections, err, c.Warnings); !strings.Contains(got, want) {
 			t.Errorf("%s: got %s, want %s", rules, got, want)
 		}

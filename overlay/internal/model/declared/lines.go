@@ -5,6 +5,9 @@ import (
 	"encoding/base64"
 	"slices"
 	"strings"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // Line is one statement about an organisation, such as a rule or a grant. The layout of a file does not change its lines.
@@ -59,7 +62,7 @@ func (o Organisation) Lines() (lines []Line) {
 	}
 	for _, i := range o.Boundary.Imports {
 		// PREFIX@ORGANISATION becomes "PREFIX from ORGANISATION".
-		add("", "import", strings.Replace(strings.TrimSuffix(i.String(), "@"), "@", " from ", 1))
+		add("", "import", strings.Replace(strings.TrimSuffix(policy.FormatImport(i), "@"), "@", " from ", 1))
 	}
 	for line := range strings.Lines(o.ACL) {
 		rule, _, _ := strings.Cut(line, "#")
@@ -70,8 +73,8 @@ func (o Organisation) Lines() (lines []Line) {
 	for _, s := range o.Sites {
 		for _, g := range s.Gateways {
 			add(g.Name, "gateway", g.Name, "of site", s.Name)
-			for _, grant := range g.grants() {
-				lines = append(lines, g.grantLine(grant))
+			for _, grant := range grantWords(g) {
+				lines = append(lines, grantLine(g, grant))
 			}
 		}
 		for _, p := range s.Pools {
@@ -81,14 +84,14 @@ func (o Organisation) Lines() (lines []Line) {
 	return lines
 }
 
-func (g Gateway) grantLine(grant string) Line {
+func grantLine(g meshtypes.DeclaredGateway, grant string) Line {
 	return Line{Text: "grant to " + g.Name + ": " + grant, Holder: g.Name}
 }
 
 func (p SitePool) line() Line { return Line{Text: p.String(), Holder: p.Name} }
 
-// grants returns a text for each prefix, role and domain of the gateway.
-func (g Gateway) grants() (words []string) {
+// grantWords returns a text for each prefix, role and domain of the gateway.
+func grantWords(g meshtypes.DeclaredGateway) (words []string) {
 	for _, p := range g.Prefixes {
 		words = append(words, p.String())
 	}

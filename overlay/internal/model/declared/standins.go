@@ -10,6 +10,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // A file describes only its own organisation, but its rules and imports may name other organisations and their sites.
@@ -22,7 +23,7 @@ const unnamed = "any other organisation"
 // address space (RFC 6598).
 var standInRange = netip.MustParsePrefix("100.127.0.0/16")
 
-// standInAddress matches such an address in a policy.Change.
+// standInAddress matches such an address in a meshtypes.ConnectionChange.
 var standInAddress = regexp.MustCompile(` \(100\.127\.\d+\.\d+/31\)`)
 
 // standIns returns a member for each foreign site, organisation and prefix that the two files name, and one member for all
@@ -118,11 +119,11 @@ func remoteEnd(r policy.Rule) policy.Who {
 
 // withStandIns adds standInRange to the imports if they accept some prefix from any organisation. The organisation of a
 // stand-in may hold that prefix, so the imports must not filter the stand-in out.
-func withStandIns(imports []policy.Import) []policy.Import {
-	if !slices.ContainsFunc(imports, func(i policy.Import) bool { return i.From == "" && i.Prefix.IsValid() }) {
+func withStandIns(imports []meshtypes.Import) []meshtypes.Import {
+	if !slices.ContainsFunc(imports, func(i meshtypes.Import) bool { return i.From == "" && i.Prefix.IsValid() }) {
 		return imports
 	}
-	return append(slices.Clip(imports), policy.Import{Prefix: standInRange})
+	return append(slices.Clip(imports), meshtypes.Import{Prefix: standInRange})
 }
 
 // holderOf returns the organisation from which a prefix is imported, or unnamed if the imports do not show it.

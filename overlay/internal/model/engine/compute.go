@@ -10,6 +10,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // Compute decides which peers and routes this gateway should have. Equal inputs give equal outputs, whatever the order of
@@ -170,7 +171,7 @@ func (c *computation) overlayFault(addr netip.Addr) string {
 // It records nothing for a gateway that has left, and at most a conflict for this gateway itself.
 // The first failed check decides: the route must be granted, must not lose to another site's claim, must not belong to
 // this gateway's LAN, and must be acceptable to this gateway.
-func (c *computation) classifyRoute(a *Announcement, r AnnouncedRoute) {
+func (c *computation) classifyRoute(a *Announcement, r meshtypes.Route) {
 	if a.Left {
 		return
 	}

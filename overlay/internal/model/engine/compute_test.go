@@ -10,6 +10,7 @@ import (
 	"github.com/google/go-cmp/cmp/cmpopts"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 func prefix(s string) netip.Prefix { return netip.MustParsePrefix(s) }
@@ -28,7 +29,7 @@ func gateway(n byte, site string, prefixes ...string) Announcement {
 	}
 	for i, p := range prefixes {
 		a.Grants = append(a.Grants, Grant{prefix(p), trust.Claim{Delegation: uint64(n), Grant: uint64(i), Hash: [32]byte{n}}})
-		a.Routes = append(a.Routes, AnnouncedRoute{Prefix: prefix(p)})
+		a.Routes = append(a.Routes, meshtypes.Route{Prefix: prefix(p)})
 	}
 	return a
 }
@@ -96,7 +97,7 @@ func TestCompute(t *testing.T) {
 		return func(a *Announcement) {
 			a.Routes = nil
 			for _, p := range prefixes {
-				a.Routes = append(a.Routes, AnnouncedRoute{Prefix: prefix(p)})
+				a.Routes = append(a.Routes, meshtypes.Route{Prefix: prefix(p)})
 			}
 		}
 	}
@@ -296,7 +297,7 @@ func TestCompute(t *testing.T) {
 			name: "malformed prefixes are refused",
 			in: observed(with(gateway(1, "a", "10.1.0.0/16"), func(a *Announcement) {
 				mapped := netip.PrefixFrom(netip.MustParseAddr("::ffff:10.1.0.0"), 112)
-				a.Routes = []AnnouncedRoute{{Prefix: netip.PrefixFrom(netip.MustParseAddr("10.1.0.1"), 16)}, {Prefix: mapped}, {}}
+				a.Routes = []meshtypes.Route{{Prefix: netip.PrefixFrom(netip.MustParseAddr("10.1.0.1"), 16)}, {Prefix: mapped}, {}}
 				a.Grants = append(a.Grants, Grant{Prefix: mapped}, Grant{})
 			})),
 			want: brief{Refused: []string{"invalid Prefix a-b: not a prefix", "10.1.0.1/16 a-b: not a prefix", "::ffff:10.1.0.0/112 a-b: not a prefix"}},
@@ -395,7 +396,7 @@ func TestCompute(t *testing.T) {
 		{
 			name: "the accept list narrows",
 			in: change(observed(gateway(1, "a", "10.1.0.0/16", "10.2.0.0/16", "fd20::/32")), func(in *Inputs) {
-				in.Imports.Accept = []Import{{Prefix: prefix("10.1.0.0/15")}, {Prefix: prefix("10.2.0.0/17")}}
+				in.Imports.Accept = []meshtypes.Import{{Prefix: prefix("10.1.0.0/15")}, {Prefix: prefix("10.2.0.0/17")}}
 			}),
 			want: brief{
 				Routes: []string{"10.1.0.0/16 a-b" + only},

@@ -6,6 +6,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // Inputs is everything that Compute looks at. Compute changes nothing in it.
@@ -47,7 +48,7 @@ type Announcement struct {
 	// Overlay is its overlay address.
 	Overlay netip.Addr
 	Grants  []Grant
-	Routes  []AnnouncedRoute
+	Routes  []meshtypes.Route
 	// Attached are the prefixes of its attached peers, connected or not.
 	Attached []netip.Prefix
 	// Standalone says that the gateway is not connected to the networks of its site; see site.Placement.
@@ -66,13 +67,6 @@ type Announcement struct {
 type Grant struct {
 	Prefix netip.Prefix
 	Claim  trust.Claim
-}
-
-// AnnouncedRoute is a prefix that a gateway announces. A lower priority value
-// is preferred.
-type AnnouncedRoute struct {
-	Prefix   netip.Prefix
-	Priority uint16
 }
 
 // Local is a prefix that this host cannot route into the overlay. It excludes only a route for exactly this prefix:

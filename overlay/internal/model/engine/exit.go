@@ -9,6 +9,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // Exit is the gateway of Inputs.ExitNodes that is in use. It has no Prefixes if there is none.
@@ -173,7 +174,7 @@ const drainedPriority = math.MaxUint16 - 1
 // The priorities of its routes show that. A family without routes takes the best priority of all routes.
 func workingFamilies(a *Announcement) (n int) {
 	for _, family := range site.Families {
-		routes := slices.DeleteFunc(slices.Clone(a.Routes), func(r AnnouncedRoute) bool { return !family.Has(r.Prefix) })
+		routes := slices.DeleteFunc(slices.Clone(a.Routes), func(r meshtypes.Route) bool { return !family.Has(r.Prefix) })
 		// bestPriority is 0 for a family without routes, so that max then yields the best priority of all routes.
 		if a.Exit&family != 0 && max(bestPriority(routes), bestPriority(a.Routes)) < drainedPriority {
 			n++
@@ -183,7 +184,7 @@ func workingFamilies(a *Announcement) (n int) {
 }
 
 // bestPriority returns the lowest priority value of the routes, or 0 if there are no routes.
-func bestPriority(routes []AnnouncedRoute) (best uint16) {
+func bestPriority(routes []meshtypes.Route) (best uint16) {
 	for i, r := range routes {
 		if i == 0 || r.Priority < best {
 			best = r.Priority

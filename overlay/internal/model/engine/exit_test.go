@@ -5,6 +5,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 func TestExitIsAGatewayOfTheChosenSiteThatOffersIt(t *testing.T) {
@@ -15,7 +16,7 @@ func TestExitIsAGatewayOfTheChosenSiteThatOffersIt(t *testing.T) {
 	}
 	dual, blocked := exit(1, "hq", 9), exit(1, "hq", drainedPriority+1)
 	dual.Exit |= site.IPv6
-	blocked.Routes = append(blocked.Routes, AnnouncedRoute{Prefix: prefix("fd01::/64")})
+	blocked.Routes = append(blocked.Routes, meshtypes.Route{Prefix: prefix("fd01::/64")})
 	dc := gateway(3, "dc", "192.168.3.0/24")
 	dc.Exit = site.IPv4
 	foreign := exit(1, "hq", 0)

@@ -7,14 +7,8 @@ import (
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
-
-// Import accepts the routes within Prefix from the organisation From, or from any organisation if From is empty.
-// It mirrors overlay.Import.
-type Import struct {
-	Prefix netip.Prefix
-	From   string
-}
 
 // ImportFilter says which prefixes of other sites this gateway routes into the mesh. The zero value accepts all.
 //
@@ -23,10 +17,10 @@ type Import struct {
 // risky prefixes instead.
 type ImportFilter struct {
 	// Accept is the operator's list. If it is not empty, a route must lie within an entry, and Strict has no effect.
-	Accept []Import
+	Accept []meshtypes.Import
 	// Declared is the list of the organisation's document, for the routes of other organisations. The other fields only
 	// narrow it. Nil means all routes, and empty means none.
-	Declared []Import
+	Declared []meshtypes.Import
 	// Founder is the name that Import.From has for the organisation with the empty name.
 	Founder string
 	// Strict refuses the prefixes that have a Risk, except those that are delegated to this gateway's organisation.
@@ -84,7 +78,7 @@ func (f ImportFilter) refusal(org string, p netip.Prefix) string {
 		return fmt.Sprintf("it %s, which strict imports only with an accept list", f.Risk(p))
 	case len(f.Accept) == 0 || f.inAcceptList(org, p):
 		return ""
-	case slices.ContainsFunc(f.Accept, func(i Import) bool { return within(p, i.Prefix) }):
+	case slices.ContainsFunc(f.Accept, func(i meshtypes.Import) bool { return within(p, i.Prefix) }):
 		return "the accept list has it only from another organisation"
 	}
 	return "not within the accept list"
@@ -92,7 +86,7 @@ func (f ImportFilter) refusal(org string, p netip.Prefix) string {
 
 // inAcceptList reports whether an entry of the accept list covers a route of an organisation.
 func (f ImportFilter) inAcceptList(org string, p netip.Prefix) bool {
-	return slices.ContainsFunc(f.Accept, func(i Import) bool { return within(p, i.Prefix) && f.appliesTo(i, org) })
+	return slices.ContainsFunc(f.Accept, func(i meshtypes.Import) bool { return within(p, i.Prefix) && f.appliesTo(i, org) })
 }
 
 // declares reports whether the organisation's document imports the route p of org. The document does not restrict the
@@ -101,7 +95,7 @@ func (f ImportFilter) declares(org string, p netip.Prefix) bool {
 	if f.Declared == nil || org == f.Organisation {
 		return true
 	}
-	return slices.ContainsFunc(f.Declared, func(i Import) bool { return within(p, i.Prefix) && f.appliesTo(i, org) })
+	return slices.ContainsFunc(f.Declared, func(i meshtypes.Import) bool { return within(p, i.Prefix) && f.appliesTo(i, org) })
 }
 
 // prefers reports whether the document or the accept list imports p from org, and not from the organisation rival.
@@ -116,7 +110,7 @@ func (f ImportFilter) prefers(org, rival string, p netip.Prefix) bool {
 }
 
 // appliesTo reports whether an import accepts routes from org. The founder's organisation has the empty name.
-func (f ImportFilter) appliesTo(i Import, org string) bool {
+func (f ImportFilter) appliesTo(i meshtypes.Import, org string) bool {
 	isFromFounder := org == "" && i.From == f.Founder
 	return i.From == "" || i.From == org || isFromFounder
 }

@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"net/netip"
 	"testing"
+
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 func TestOwnPrefixesAreImportedOrUnreachable(t *testing.T) {
@@ -16,7 +18,9 @@ func TestOwnPrefixesAreImportedOrUnreachable(t *testing.T) {
 		want       string // accepted and guarded
 	}{
 		{"strict", "uni", ImportFilter{Strict: true, Organisation: "uni", Ranges: ranges}, "[198.51.100.0/31] [198.51.100.0/31]"},
-		{"not listed", "uni", ImportFilter{Accept: []Import{{Prefix: other}}, Organisation: "uni", Ranges: ranges}, "[] [198.51.100.0/31]"},
+		{"not listed", "uni", ImportFilter{
+			Accept: []meshtypes.Import{{Prefix: other}}, Organisation: "uni", Ranges: ranges,
+		}, "[] [198.51.100.0/31]"},
 		{"founder, with a resolver", "", ImportFilter{Strict: true, Ranges: ranges, Resolvers: []netip.Addr{public.Addr()}}, "[] [198.51.100.1/32]"},
 		{"another organisation", "", ImportFilter{Strict: true, Organisation: "uni", Ranges: ranges}, "[] []"},
 		{"outside the delegation", "uni", ImportFilter{Strict: true, Organisation: "uni", Ranges: []netip.Prefix{other}}, "[] []"},

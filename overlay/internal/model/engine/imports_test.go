@@ -4,25 +4,31 @@ import (
 	"fmt"
 	"net/netip"
 	"testing"
+
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 func TestImportFilterDecidesByPrefixOrganisationAndRisk(t *testing.T) {
 	founder, uni := gateway(1, "hq", "10.1.0.0/16", "198.51.100.0/24", "10.20.0.77/32"), gateway(2, "uni-a", "10.20.0.0/16")
 	uni.Org = "uni"
-	from := func(p, org string) Import { return Import{prefix(p), org} }
+	from := func(p, org string) meshtypes.Import { return meshtypes.Import{Prefix: prefix(p), From: org} }
 	resolvers := []netip.Addr{netip.MustParseAddr("10.1.0.53")}
 	for name, tt := range map[string]struct {
 		filter    ImportFilter
 		delegated bool
 		want      string
 	}{
-		"default":                        {ImportFilter{Resolvers: resolvers}, true, "[10.1.0.0/16 10.20.0.0/16 198.51.100.0/24]"},
-		"strict refuses public":          {ImportFilter{Strict: true}, true, "[10.1.0.0/16 10.20.0.0/16]"},
-		"strict refuses a resolver":      {ImportFilter{Strict: true, Resolvers: resolvers}, true, "[10.20.0.0/16]"},
-		"accept is consent":              {ImportFilter{Strict: true, Resolvers: resolvers, Accept: []Import{from("10.1.0.0/16", ""), from("198.51.100.0/24", "")}}, true, "[10.1.0.0/16 198.51.100.0/24]"},
-		"from the founder":               {ImportFilter{Founder: "lab", Accept: []Import{from("10.1.0.0/16", "lab"), from("198.51.100.0/24", "uni")}}, true, "[10.1.0.0/16]"},
-		"a better claim wins":            {ImportFilter{Accept: []Import{from("10.20.0.0/16", "")}}, false, "[10.20.0.77/32]"},
-		"unless its owner is not listed": {ImportFilter{Accept: []Import{from("10.20.0.0/16", "uni")}}, false, "[10.20.0.0/16]"},
+		"default":                   {ImportFilter{Resolvers: resolvers}, true, "[10.1.0.0/16 10.20.0.0/16 198.51.100.0/24]"},
+		"strict refuses public":     {ImportFilter{Strict: true}, true, "[10.1.0.0/16 10.20.0.0/16]"},
+		"strict refuses a resolver": {ImportFilter{Strict: true, Resolvers: resolvers}, true, "[10.20.0.0/16]"},
+		"accept is consent": {ImportFilter{
+			Strict: true, Resolvers: resolvers, Accept: []meshtypes.Import{from("10.1.0.0/16", ""), from("198.51.100.0/24", "")},
+		}, true, "[10.1.0.0/16 198.51.100.0/24]"},
+		"from the founder": {ImportFilter{
+			Founder: "lab", Accept: []meshtypes.Import{from("10.1.0.0/16", "lab"), from("198.51.100.0/24", "uni")},
+		}, true, "[10.1.0.0/16]"},
+		"a better claim wins":            {ImportFilter{Accept: []meshtypes.Import{from("10.20.0.0/16", "")}}, false, "[10.20.0.77/32]"},
+		"unless its owner is not listed": {ImportFilter{Accept: []meshtypes.Import{from("10.20.0.0/16", "uni")}}, false, "[10.20.0.0/16]"},
 	} {
 		uni.Grants[0].Claim.Delegated = tt.delegated
 		in := observed(founder, uni)

@@ -11,6 +11,7 @@ import (
 	gocmp "github.com/google/go-cmp/cmp"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // rounds of each property; every round is a mesh of its own.
@@ -38,14 +39,14 @@ func randomInputs(r *rand.Rand) Inputs {
 			g := Grant{Prefix: randomPrefix(r), Claim: trust.Claim{Delegation: r.Uint64N(3), Grant: r.Uint64N(3), Hash: [32]byte{byte(r.IntN(3)), byte(i)}}}
 			a.Grants = append(a.Grants, g)
 			for range r.IntN(3) {
-				a.Routes = append(a.Routes, AnnouncedRoute{narrower(r, g.Prefix), uint16(r.IntN(3))})
+				a.Routes = append(a.Routes, meshtypes.Route{Prefix: narrower(r, g.Prefix), Priority: uint16(r.IntN(3))})
 			}
 		}
 		if r.IntN(6) == 0 { // somebody announces what is not granted
-			a.Routes = append(a.Routes, AnnouncedRoute{Prefix: randomPrefix(r)})
+			a.Routes = append(a.Routes, meshtypes.Route{Prefix: randomPrefix(r)})
 		}
-		slices.SortFunc(a.Routes, func(x, y AnnouncedRoute) int { return x.Prefix.Compare(y.Prefix) })
-		a.Routes = slices.CompactFunc(a.Routes, func(x, y AnnouncedRoute) bool { return x.Prefix == y.Prefix })
+		slices.SortFunc(a.Routes, func(x, y meshtypes.Route) int { return x.Prefix.Compare(y.Prefix) })
+		a.Routes = slices.CompactFunc(a.Routes, func(x, y meshtypes.Route) bool { return x.Prefix == y.Prefix })
 		in.Announcements = append(in.Announcements, a)
 		in.Proven[a.ID], in.Alive[a.ID] = r.IntN(5) > 0, r.IntN(3) > 0
 	}
@@ -55,7 +56,7 @@ func randomInputs(r *rand.Rand) Inputs {
 		}
 	}
 	if r.IntN(4) == 0 {
-		in.Imports.Accept = []Import{{Prefix: netip.PrefixFrom(netip.AddrFrom4([4]byte{}), r.IntN(6))}, {Prefix: randomPrefix(r)}}
+		in.Imports.Accept = []meshtypes.Import{{Prefix: netip.PrefixFrom(netip.AddrFrom4([4]byte{}), r.IntN(6))}, {Prefix: randomPrefix(r)}}
 	}
 	return seenBy(in, in.Announcements[r.IntN(len(in.Announcements))])
 }
@@ -142,7 +143,8 @@ func possible(in Inputs, self Announcement, p netip.Prefix) bool {
 			}
 		}
 	}
-	return len(in.Imports.Accept) == 0 || slices.ContainsFunc(in.Imports.Accept, func(q Import) bool { return q.Prefix.Bits() <= p.Bits() && q.Prefix.Overlaps(p) })
+	return len(in.Imports.Accept) == 0 ||
+		slices.ContainsFunc(in.Imports.Accept, func(q meshtypes.Import) bool { return q.Prefix.Bits() <= p.Bits() && q.Prefix.Overlaps(p) })
 }
 
 func TestExactlyTheAuthorisedPrefixesAreInstalled(t *testing.T) {
@@ -460,7 +462,7 @@ func large() Inputs {
 		for j := range 4 {
 			p := netip.PrefixFrom(netip.AddrFrom4([4]byte{10, byte(site), byte(j * 16)}), 20)
 			a.Grants = append(a.Grants, Grant{p, trust.Claim{Delegation: 1, Grant: uint64(i*4 + j)}})
-			a.Routes = append(a.Routes, AnnouncedRoute{p, uint16(i % 2)})
+			a.Routes = append(a.Routes, meshtypes.Route{Prefix: p, Priority: uint16(i % 2)})
 		}
 		in.Announcements = append(in.Announcements, a)
 		in.Proven[a.ID], in.Alive[a.ID] = i > 0, true

@@ -9,6 +9,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/wire"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // Boundary is the part of an organisation's document that applies to other organisations: the default verdict and the
@@ -19,20 +20,14 @@ import (
 //	allow from org:uni to any
 //	deny from any to any
 type Boundary struct {
-	Deny    bool     // other organisations are denied if no rule matches
-	Imports []Import // the prefixes and domains that are accepted from other organisations; nil means all, and empty means none
+	Deny    bool               // other organisations are denied if no rule matches
+	Imports []meshtypes.Import // the prefixes and domains that are accepted from other organisations; nil means all, and empty means none
 }
 
-// Import is overlay.Import: it accepts the routes within Prefix, or the DNS domains within Domain, from the
-// organisation From. An empty From means any organisation.
-type Import struct {
-	Prefix netip.Prefix
-	From   string
-	Domain string
+// FormatImport returns an entry as the signed policy has it, such as 10.10.0.0/16@eth.
+func FormatImport(i meshtypes.Import) string {
+	return cmp.Or(i.Domain, i.Prefix.String()) + "@" + i.From
 }
-
-// String returns the entry as it is signed.
-func (i Import) String() string { return cmp.Or(i.Domain, i.Prefix.String()) + "@" + i.From }
 
 const (
 	markDocument = "\n#= document\n"
@@ -75,7 +70,7 @@ func (b *Boundary) lines(organisation string) string {
 	if b.Imports != nil {
 		out.WriteString(markImports)
 		for _, i := range b.Imports {
-			fmt.Fprintf(&out, " %v", i)
+			out.WriteString(" " + FormatImport(i))
 		}
 		out.WriteString("\n")
 	}
@@ -95,13 +90,13 @@ func CutBoundary(text, organisation string) (signed string, _ *Boundary) {
 	rules := lines
 	if imports, ok := strings.CutPrefix(lines, markImports); ok {
 		imports, rules, _ = strings.Cut(imports, "\n")
-		b.Imports = []Import{}
+		b.Imports = []meshtypes.Import{}
 		for word := range strings.FieldsSeq(imports) {
 			subject, from, _ := strings.Cut(word, "@")
 			if p, err := netip.ParsePrefix(subject); err == nil {
-				b.Imports = append(b.Imports, Import{Prefix: p.Masked(), From: from})
+				b.Imports = append(b.Imports, meshtypes.Import{Prefix: p.Masked(), From: from})
 			} else if wire.CheckName(subject) == nil {
-				b.Imports = append(b.Imports, Import{Domain: subject, From: from})
+				b.Imports = append(b.Imports, meshtypes.Import{Domain: subject, From: from})
 			}
 		}
 	}
@@ -130,7 +125,11 @@ func (b *Boundary) String() string {
 	if b.Imports == nil {
 		return "default " + verdict + ", imports all"
 	}
-	return fmt.Sprintf("default %s, imports %v", verdict, b.Imports)
+	imports := make([]string, len(b.Imports))
+	for n, i := range b.Imports {
+		imports[n] = FormatImport(i)
+	}
+	return fmt.Sprintf("default %s, imports %v", verdict, imports)
 }
 
 // Closed returns the Boundary with which an organisation can begin safely. It denies other organisations, and imports neither
@@ -138,8 +137,8 @@ func (b *Boundary) String() string {
 func Closed() Boundary {
 	b := Boundary{Deny: true}
 	for _, p := range site.Private {
-		b.Imports = append(b.Imports, Import{Prefix: p})
+		b.Imports = append(b.Imports, meshtypes.Import{Prefix: p})
 	}
-	b.Imports = append(b.Imports, Import{Domain: "internal"}) // reserved for private use by ICANN Board Resolution 2024.07.29.06
+	b.Imports = append(b.Imports, meshtypes.Import{Domain: "internal"}) // reserved for private use by ICANN Board Resolution 2024.07.29.06
 	return b
 }

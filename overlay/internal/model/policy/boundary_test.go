@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 func FuzzBoundary(f *testing.F) {
@@ -71,10 +72,10 @@ func TestNarrowedRulesAllowWhatBothListsAllow(t *testing.T) {
 func TestDiffNamesTheConnectionsThatChange(t *testing.T) {
 	before, _ := Parse("", "allow from org:eth to site:s0 tcp 20-30\ndeny from org:eth to any")
 	after, _ := Parse("", "outbound deny from site:s1 to any\nallow from org:eth to site:s0 tcp 22\nallow from 10.0.2.0/25 to site:s1 udp\ndeny from org:eth to any")
-	want := []Change{
-		{false, "s2 (10.0.2.0/24)", "s0 (10.0.0.0/24)", "tcp 20-21,23-30"},
-		{true, "s2 (10.0.2.0/25)", "s1 (10.0.1.0/24)", "udp"},
-		{false, "s1 (10.0.1.0/24)", "s2 (10.0.2.0/24)", "all protocols"},
+	want := []meshtypes.ConnectionChange{
+		{Allow: false, From: "s2 (10.0.2.0/24)", To: "s0 (10.0.0.0/24)", Services: "tcp 20-21,23-30"},
+		{Allow: true, From: "s2 (10.0.2.0/25)", To: "s1 (10.0.1.0/24)", Services: "udp"},
+		{Allow: false, From: "s1 (10.0.1.0/24)", To: "s2 (10.0.2.0/24)", Services: "all protocols"},
 	}
 	mesh := Mesh{Organisation: "uni", Members: threeSites()}
 	if got, complete := Diff(t.Context(), State{Mesh: mesh, Rules: before}, State{Mesh: mesh, Rules: after}); !complete || !slices.Equal(got, want) {
@@ -89,8 +90,8 @@ func TestDiffCoversMembersImportsAndQueries(t *testing.T) {
 	open := State{Mesh: mesh}
 	absent := State{Mesh: Mesh{Organisation: "uni", Members: mesh.Members[1:]}}
 	lan := mesh.Members[1].Granted[0]
-	mistyped := []Import{{Prefix: lan, From: "teh"}, {Domain: "other.test"}}
-	right := []Import{{Prefix: lan, From: "eth"}, {Domain: "test"}}
+	mistyped := []meshtypes.Import{{Prefix: lan, From: "teh"}, {Domain: "other.test"}}
+	right := []meshtypes.Import{{Prefix: lan, From: "eth"}, {Domain: "test"}}
 	noQueries, _ := Parse("", "deny from any to dns")
 	for name, c := range map[string]struct {
 		before, after State

@@ -9,15 +9,8 @@ import (
 	"slices"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
-
-// Change describes, for people, some connections whose verdict changes. It is overlay.ConnectionChange.
-type Change struct {
-	Allow    bool // the new verdict
-	From     string
-	To       string
-	Services string
-}
 
 // protocolKinds has one entry for each kind of protocol that the rules can tell apart.
 var protocolKinds = []Protocol{TCP, UDP, SCTP, ICMP, otherProtocol}
@@ -29,7 +22,7 @@ const otherProtocol = 47
 type State struct {
 	Mesh
 	Rules   []Rule
-	Imports []Import
+	Imports []meshtypes.Import
 }
 
 // transition is one member in the states before and after a change. In a state that lacks the member, the member is
@@ -146,7 +139,7 @@ func (s State) query(from, to Member, asSource scope) Rule {
 }
 
 // queryChanges returns the domains of the member to that the member from begins or ceases to resolve.
-func queryChanges(before, after State, from, to *transition) (changes []Change) {
+func queryChanges(before, after State, from, to *transition) (changes []meshtypes.ConnectionChange) {
 	// The rules of another organisation are not known, so its servers count as answering every member that exists.
 	was := Rule{Allow: !from.before.isAbsent()}
 	is := Rule{Allow: !from.after.isAbsent()}
@@ -160,13 +153,17 @@ func queryChanges(before, after State, from, to *transition) (changes []Change) 
 		resolvesAfter := is.Allow && slices.ContainsFunc(to.after.Domains, includes)
 		resolvedBefore := was.Allow && slices.ContainsFunc(to.before.Domains, includes)
 		if resolvesAfter != resolvedBefore {
-			changes = append(changes, Change{resolvesAfter, from.label(from.Site), to.label(to.Site), "DNS queries for " + domain})
+			changes = append(changes, meshtypes.ConnectionChange{
+				Allow: resolvesAfter, From: from.label(from.Site), To: to.label(to.Site), Services: "DNS queries for " + domain,
+			})
 		}
 	}
 	// A site without domains still answers reverse queries. That change is listed only if a rule for dns is involved.
 	decidedByDNSRule := was.To.DNS || is.To.DNS
 	if len(domains) == 0 && was.Allow != is.Allow && decidedByDNSRule {
-		changes = append(changes, Change{is.Allow, from.label(from.Site), to.label(to.Site), "reverse DNS queries"})
+		changes = append(changes, meshtypes.ConnectionChange{
+			Allow: is.Allow, From: from.label(from.Site), To: to.label(to.Site), Services: "reverse DNS queries",
+		})
 	}
 	return changes
 }
@@ -179,10 +176,10 @@ const maxChanges = 20_000
 //
 // Diff examines each pair of members that the change can affect. It builds the old and the new filter for that pair,
 // and splits all flows of the pair by the two verdicts. DNS queries are compared separately.
-func Diff(ctx context.Context, before, after State) (changes []Change, complete bool) {
+func Diff(ctx context.Context, before, after State) (changes []meshtypes.ConnectionChange, complete bool) {
 	rules := slices.Concat(before.Rules, after.Rules)
 	members := sampleTransitions(transitions(before, after), rules)
-	d := differ{steps: maxSteps, sets: make(map[Change][]flowSet)}
+	d := differ{steps: maxSteps, sets: make(map[meshtypes.ConnectionChange][]flowSet)}
 	changed := changedRules(before.Rules, after.Rules)
 	hasDNSRule := slices.ContainsFunc(rules, func(r Rule) bool { return r.To.DNS })
 	for _, t := range members {
@@ -219,7 +216,7 @@ func Diff(ctx context.Context, before, after State) (changes []Change, complete 
 		c.Services = describeServices(sets)
 		changes = append(changes, c)
 	}
-	slices.SortFunc(changes, func(a, b Change) int {
+	slices.SortFunc(changes, func(a, b meshtypes.ConnectionChange) int {
 		return cmp.Or(cmp.Compare(a.To, b.To), cmp.Compare(a.From, b.From), cmp.Compare(a.Services, b.Services))
 	})
 	return slices.Compact(changes), d.steps >= 0
@@ -227,8 +224,8 @@ func Diff(ctx context.Context, before, after State) (changes []Change, complete 
 
 // differ collects the flows whose verdict changes.
 type differ struct {
-	steps int                  // the remaining work; negative once maxSteps is exceeded
-	sets  map[Change][]flowSet // the flows of each Change; Services is still empty in the keys
+	steps int                                      // the remaining work; negative once maxSteps is exceeded
+	sets  map[meshtypes.ConnectionChange][]flowSet // the flows of each Change; Services is still empty in the keys
 }
 
 // compare records the flows between two members that get different verdicts from the old and the new filter.
@@ -246,7 +243,7 @@ func (d *differ) compare(from, to *transition, before, after Filter) {
 					passedBefore := allowedBefore && routedBefore
 					passesAfter := allowedAfter && routedAfter
 					if passesAfter != passedBefore {
-						c := Change{Allow: passesAfter, From: from.label(from.describe(set.from)), To: to.label(to.describe(set.to))}
+						c := meshtypes.ConnectionChange{Allow: passesAfter, From: from.label(from.describe(set.from)), To: to.label(to.describe(set.to))}
 						d.sets[c] = append(d.sets[c], set)
 					}
 				})

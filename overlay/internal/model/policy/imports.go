@@ -7,12 +7,13 @@ import (
 	"strings"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // imported returns member as the organisation of m sees it: with only the prefixes and domains that an entry of imports
 // accepts. As in package engine, a prefix must lie within an entry. Nil imports accept everything, and imports do not
 // apply to a member of the same organisation.
-func (m Mesh) imported(member Member, imports []Import) Member {
+func (m Mesh) imported(member Member, imports []meshtypes.Import) Member {
 	if imports == nil || member.Organisation == m.Organisation {
 		return member
 	}
@@ -43,10 +44,10 @@ func (m Mesh) imported(member Member, imports []Import) Member {
 func isSubdomain(name, parent string) bool { return strings.HasSuffix("."+name, "."+parent) }
 
 // CheckImports warns of the entries that import nothing.
-func (m Mesh) CheckImports(imports []Import) (warnings []string) {
+func (m Mesh) CheckImports(imports []meshtypes.Import) (warnings []string) {
 	for n, i := range imports {
 		importsFrom := func(member Member) bool {
-			got := m.imported(member, []Import{i})
+			got := m.imported(member, []meshtypes.Import{i})
 			importsSomething := len(got.Domains) > 0 || len(cidr.Intersect(got.Prefixes, member.Granted)) > 0
 			return member.Organisation != m.Organisation && importsSomething
 		}

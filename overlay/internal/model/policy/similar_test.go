@@ -9,6 +9,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // manySites returns sites with one LAN each. Every fifth site is of another organisation.
@@ -74,7 +76,7 @@ func TestShortcutsLoseNoChangedConnection(t *testing.T) {
 			to := mesh.Members[r.IntN(len(mesh.Members))]
 			flow := Flow{from.Granted[0].Addr().Next(), to.Granted[0].Addr().Next(), TCP, 2}
 			allow := allows(mesh, after.Rules, from, to, flow)
-			listed := slices.ContainsFunc(changes, func(c Change) bool {
+			listed := slices.ContainsFunc(changes, func(c meshtypes.ConnectionChange) bool {
 				return c.Allow == allow && classOf(c.From) == classes[from.Site] && classOf(c.To) == classes[to.Site]
 			})
 			if from.Site != to.Site && allow != allows(mesh, before.Rules, from, to, flow) && !listed {

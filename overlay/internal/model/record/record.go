@@ -24,6 +24,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/wire"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // Record is the signed announcement of a gateway. A decoded Record is immutable.
@@ -33,7 +34,7 @@ type Record struct {
 	Link              trust.ExchangeKey // the gateway's public link key, from which the keys of probes and gossip are derived
 	Endpoints         []netip.AddrPort  // best first, at most 8
 	EndpointNames     []string          // host names with a port, not validated; at most MaxEndpointNames
-	Routes            []Route           // ascending by prefix, at most 64
+	Routes            []meshtypes.Route // ascending by prefix, at most 64
 	Capabilities      Capabilities
 	Sequence          uint64            // 1 to MaxSequence; see Order
 	Left              bool              // the gateway has left the mesh; the record then has no routes and no endpoints
@@ -97,12 +98,6 @@ const flagLeft = 1
 // SignerDigests are hashes of signer lists. Such a list names the keys that may sign the ACL of an organisation.
 // Own covers the list of the gateway's own organisation, and All the lists of all organisations together.
 type SignerDigests struct{ Own, All [16]byte }
-
-// Route is an announced prefix.
-type Route struct {
-	Prefix   netip.Prefix
-	Priority uint16 // lower is preferred
-}
 
 // Limits (docs/dev/protocol.md, section 2).
 const (
@@ -271,8 +266,8 @@ func (r *Record) checkForm(flags uint32) error {
 }
 
 // decodeRoutes reads a list of prefix ‖ priority u16, which must be strictly ascending by prefix.
-func decodeRoutes(b []byte) ([]Route, error) {
-	var out []Route
+func decodeRoutes(b []byte) ([]meshtypes.Route, error) {
+	var out []meshtypes.Route
 	for len(b) > 0 {
 		p, rest, err := wire.CutPrefix(b)
 		if err != nil {
@@ -287,7 +282,7 @@ func decodeRoutes(b []byte) ([]Route, error) {
 		if len(out) == MaxRoutes {
 			return nil, fmt.Errorf("%w: more than %d routes", trust.ErrFormat, MaxRoutes)
 		}
-		out = append(out, Route{Prefix: p, Priority: binary.BigEndian.Uint16(rest)})
+		out = append(out, meshtypes.Route{Prefix: p, Priority: binary.BigEndian.Uint16(rest)})
 		b = rest[2:]
 	}
 	return out, nil
@@ -348,5 +343,5 @@ func granted(grants []trust.Grant, p netip.Prefix) bool {
 
 // HasAddress reports whether an address is the overlay address of the member, or in one of its routes.
 func (r *Record) HasAddress(addr netip.Addr) bool {
-	return r.Overlay == addr || slices.ContainsFunc(r.Routes, func(route Route) bool { return route.Prefix.Contains(addr) })
+	return r.Overlay == addr || slices.ContainsFunc(r.Routes, func(route meshtypes.Route) bool { return route.Prefix.Contains(addr) })
 }

@@ -18,6 +18,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testsupport/golden"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/wire"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 var byValue = cmp.Options{
@@ -173,7 +174,7 @@ func TestVerifyRefusesAttackers(t *testing.T) {
 	long := certificate(1)
 	long.NotAfter = now.Add(400 * day)
 	announce := func(p string) func(*Record) {
-		return func(r *Record) { r.Routes = []Route{{Prefix: prefix(p)}} }
+		return func(r *Record) { r.Routes = []meshtypes.Route{{Prefix: prefix(p)}} }
 	}
 	mixed := w.newGateway(t, 1)
 	mixed.record.Chain.Delegation = w.other

@@ -12,6 +12,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/wire"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // world is a mesh with two organisations and an issuing key of its owner. All
@@ -110,7 +111,7 @@ func (w *world) newGatewayBy(t testing.TB, d *trust.Delegation, issuer ed25519.P
 		WireGuard: sha256.Sum256(append([]byte("wireguard"), c.Identity[:]...)),
 		Link:      sha256.Sum256(append([]byte("link"), c.Identity[:]...)),
 		Endpoints: []netip.AddrPort{netip.MustParseAddrPort("10.4.0.90:51820"), netip.MustParseAddrPort("[2001:db8::90]:51820")},
-		Routes:    []Route{{Prefix: c.Grants[0].Prefix, Priority: 100}, {Prefix: prefix("fd10:0:0:1::/64")}},
+		Routes:    []meshtypes.Route{{Prefix: c.Grants[0].Prefix, Priority: 100}, {Prefix: prefix("fd10:0:0:1::/64")}},
 		Software:  "meshd 0.1", Capabilities: CarriesData,
 	}
 	g.certify(t, d, issuer, c)

@@ -10,8 +10,8 @@ import (
 	"slices"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
-	"github.com/planetmesh/planetmesh/overlay/internal/model/netmap"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // Model is the site of this gateway. It is immutable. Its addresses are those of the mesh unless a field says otherwise.
@@ -21,7 +21,7 @@ type Model struct {
 	// Attachments are the interfaces of this gateway that lead to attached peers.
 	Attachments []Attachment
 	// Map is the 1:1 NAT between the addresses in the LANs of this gateway and their addresses in the mesh.
-	Map netmap.Table
+	Map meshtypes.PrefixMap
 	// SNAT is overlay.Config.SNAT: the prefixes whose hosts see this gateway as the source of connections from the mesh.
 	SNAT []netip.Prefix
 	// ExitNodes are the sites through which this gateway sends to the internet, the preferred site first.
@@ -38,32 +38,67 @@ type Model struct {
 // Masqueraded returns the announced prefixes whose hosts see this gateway as the source of connections from the mesh.
 func (m *Model) Masqueraded() []netip.Prefix { return cidr.Intersect(m.SNAT, m.Self.Announced) }
 
-// Attachment is overlay.Attachment, which documents the fields: the interface of a tunnel to attached peers.
+// Attachment is the interface of a tunnel from this host to attached peers, such as the TUN interface of an OpenVPN
+// server. The caller runs the tunnel. The gateway treats the networks behind the tunnel as a part of its site, and
+// forwards between these networks, its LANs and the mesh.
 type Attachment struct {
-	Interface    string
-	MTU          int
-	ClampMTU     int
+	// Interface is the name of the interface. The caller owns the interface: the caller creates it before passing it to
+	// SetAttachments, and deletes it afterwards.
+	Interface string
+
+	// MTU of the interface in bytes, 576 to 65455. With IPv6 at least 1280.
+	MTU int
+
+	// ClampMTU is the size of the largest packet, in bytes, that TCP
+	// connections through the interface are told to send; zero means MTU.
+	// Smaller than MTU, it leaves space for what the tunnel adds.
+	ClampMTU int
+
+	// Local are the addresses of this host on the interface, Peers those at
+	// the other end.
 	Local, Peers []netip.Addr
-	Prefixes     []netip.Prefix
-	PeerSources  map[netip.Addr]netip.Addr
+
+	// Prefixes are routed to the interface. Announcing them is up to
+	// SetRoutes: listing a prefix here does not announce it. For a single
+	// address within a LAN, the gateway answers ARP and NDP on that LAN.
+	Prefixes []netip.Prefix
+
+	// PeerSources maps addresses of Peers to addresses behind those peers.
+	// Unless this gateway announces the address of a peer, the connections
+	// from that address to other sites get the mapped source (SNAT). It may be nil.
+	PeerSources map[netip.Addr]netip.Addr
+
+	// Certificates has the addresses and prefixes of authenticated peers by
+	// common name, for cert:SITE/NAME in the ACL. It may be nil.
 	Certificates map[string][]netip.Prefix
-	HostTunnel   *HostTunnel
+
+	// HostTunnel, if not nil, leaves the packets of the interface to the routes, the firewall and the NAT of the host.
+	// The mesh then filters only the packets that enter or leave the overlay, and applies the deny rules that name an
+	// address or a certificate behind the interface.
+	// Prefixes are not routed in this mode. They say which addresses behind the interface belong to the mesh, and without
+	// them no packet passes between the interface and the overlay.
+	// ClampMTU, Peers and PeerSources must be zero.
+	HostTunnel *HostTunnel
 }
 
-// HostTunnel is overlay.HostTunnel. It has the addresses and routes of a tunnel interface whose packets are left to
-// the routes, the firewall and the NAT of the host.
+// HostTunnel has the addresses and routes of an interface, as ip(8) would set them. They disappear with the interface,
+// and must not change while the interface exists.
 type HostTunnel struct {
-	Addresses   []netip.Prefix
-	Peer        netip.Addr
-	Routes      []TunnelRoute
+	// Addresses are the addresses of the interface, each with the prefix length of its subnet.
+	Addresses []netip.Prefix
+	// Peer is the other end of a point-to-point IPv4 address, or zero.
+	Peer netip.Addr
+	// Routes never replace a route of the host.
+	Routes []TunnelRoute
+	// QueueLength is the length of the transmit queue in packets; 0 means the kernel's default.
 	QueueLength int
 }
 
-// TunnelRoute is overlay.TunnelRoute.
+// TunnelRoute is a route through a HostTunnel.
 type TunnelRoute struct {
 	Prefix netip.Prefix
-	Via    netip.Addr
-	Metric int
+	Via    netip.Addr // zero means no next hop
+	Metric int        // 0 means the kernel's default
 }
 
 // Sources returns all addresses behind the interface: the prefixes and the tunnel addresses of its peers.

@@ -1,38 +1,18 @@
 package trust
 
 import (
-	"bytes"
-	"encoding/hex"
 	"fmt"
+
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
-// MeshID names a mesh: the hash of its genesis (docs/dev/protocol.md, section 2).
-// The zero value names no mesh. Comparable; safe for concurrent use.
-type MeshID [32]byte
+// MeshID is declared where programs can read its methods.
+type MeshID = meshtypes.MeshID
 
-// String returns the ID as 64 lower-case hex digits.
-func (id MeshID) String() string { return hex.EncodeToString(id[:]) }
+// GatewayID is declared where programs can read its methods.
+type GatewayID = meshtypes.GatewayID
 
-// Short returns the first ten hex digits: enough for a person to compare.
-func (id MeshID) Short() string { return id.String()[:10] }
-
-// GatewayID names a gateway within its mesh: a hash of its identity key. The
-// zero value names no gateway. Comparable; safe for concurrent use.
-type GatewayID [16]byte
-
-// String returns the ID as 32 lower-case hex digits, the name memberlist knows.
-func (id GatewayID) String() string { return hex.EncodeToString(id[:]) }
-
-// Short returns the first ten hex digits: enough for a person to compare.
-func (id GatewayID) Short() string { return id.String()[:10] }
-
-// IsZero reports whether id names no gateway.
-func (id GatewayID) IsZero() bool { return id == GatewayID{} }
-
-// Compare orders IDs by their bytes.
-func (id GatewayID) Compare(other GatewayID) int { return bytes.Compare(id[:], other[:]) }
-
-// ParseGatewayID reads what String wrote.
+// ParseGatewayID reads what GatewayID.String wrote.
 func ParseGatewayID(s string) (GatewayID, error) {
 	var id GatewayID
 	if len(s) != 2*len(id) {

@@ -10,6 +10,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/via"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // idlePair returns a gateway that has been idle for minutes, and its only peer.
@@ -253,7 +254,7 @@ func TestMeteredReflectorIsUsedAfterARuleForbadeItsPath(t *testing.T) {
 	p.SetPeer(id, []Candidate{{direct, Record}})
 	p.round()
 	p.Reply(direct, id, sender.last, trust.BootID{1}, netip.AddrPort{})
-	p.SetRules([]Rule{{To: Everyone, Use: UseRelay}})
+	p.SetRules([]meshtypes.PathRule{{To: Everyone, Use: meshtypes.PathUseRelay}})
 	p.Used(id)
 	if path, ok := p.peers[id].current(); ok {
 		t.Errorf("the peer has the forbidden path %+v", path)

@@ -11,6 +11,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/via"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // probeSize is the length of ordinary probes in bytes (docs/dev/protocol.md,
@@ -36,7 +37,7 @@ type Prober struct {
 	relays           map[trust.GatewayID]bool
 	leaves           map[trust.GatewayID]bool
 	tlsPaths         map[trust.GatewayID][]via.Path // the TLS paths to each relay
-	rules            map[string]Rule                // keyed by Rule.To
+	rules            map[string]meshtypes.PathRule  // keyed by PathRule.To
 	watchedWhileBusy []*peer                        // set by WatchWhileBusy
 	lastUsed         time.Time                      // time of the last reported packet to any peer
 	lastActive       time.Time                      // when any peer was last active

@@ -8,6 +8,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/via"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // A peer that answers at none of its addresses is probed through relays. Each relayed path is an ordinary address:
@@ -168,7 +169,8 @@ func (pe *peer) searchRelays(now time.Time) {
 		wanted = 1
 	}
 	switch {
-	case pe.removed, pe.hasGoodDirectPath(), pe.rule.Use == UseDirect, len(pe.prober.relays) == 0: // No search is needed or possible.
+	// No search is needed or possible.
+	case pe.removed, pe.hasGoodDirectPath(), pe.rule.Use == meshtypes.PathUseDirect, len(pe.prober.relays) == 0:
 		*search = relaySearch{}
 		return
 	case aliveRelayed >= wanted && pe.path != nil:

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 	"github.com/planetmesh/planetmesh/planet"
 )
 
@@ -74,21 +75,21 @@ const MaxHosts = 256
 
 // Request is the wire format of all requests. Each operation uses only a few fields, and JSON omits the other fields.
 type Request struct {
-	Op     string        `json:"op"`
-	Hosts  []netip.Addr  `json:"hosts,omitempty"`
-	Impair ImpairRequest `json:"impair,omitzero"`
-	Survey planet.Survey `json:"survey,omitzero"`
+	Op     string                  `json:"op"`
+	Hosts  []netip.Addr            `json:"hosts,omitempty"`
+	Impair meshtypes.ImpairRequest `json:"impair,omitzero"`
+	Survey planet.Survey           `json:"survey,omitzero"`
 
-	Object   []byte `json:"object,omitempty"` // a hash, a key or a delegation
-	Cursor   string `json:"cursor,omitempty"` // OpLedger: the cursor of the last page that the sender has merged
-	Back     bool   `json:"back,omitempty"`   // the receiver should send the same request in return
-	Flow     Flow   `json:"flow,omitzero"`
-	Carried  []byte `json:"carried,omitempty"`  // OpAppoint: keys of the certificate chains that are carried over, 32 bytes each
-	Token    uint32 `json:"token,omitempty"`    // OpObserved: the token from the response to OpObserve
-	Copies   bool   `json:"copies,omitempty"`   // OpFlows: also the entries that the receiver has copied
-	Stopping bool   `json:"stopping,omitempty"` // OpFlows: the receiver copies the sender's entries instead
-	Host     string `json:"host,omitempty"`     // a name, an address or a gateway ID
-	Since    uint64 `json:"since,omitempty"`    // Version of the last response
+	Object   []byte         `json:"object,omitempty"` // a hash, a key or a delegation
+	Cursor   string         `json:"cursor,omitempty"` // OpLedger: the cursor of the last page that the sender has merged
+	Back     bool           `json:"back,omitempty"`   // the receiver should send the same request in return
+	Flow     meshtypes.Flow `json:"flow,omitzero"`
+	Carried  []byte         `json:"carried,omitempty"`  // OpAppoint: keys of the certificate chains that are carried over, 32 bytes each
+	Token    uint32         `json:"token,omitempty"`    // OpObserved: the token from the response to OpObserve
+	Copies   bool           `json:"copies,omitempty"`   // OpFlows: also the entries that the receiver has copied
+	Stopping bool           `json:"stopping,omitempty"` // OpFlows: the receiver copies the sender's entries instead
+	Host     string         `json:"host,omitempty"`     // a name, an address or a gateway ID
+	Since    uint64         `json:"since,omitempty"`    // Version of the last response
 
 	Forwarding ForwardingQuery `json:"forwarding,omitzero"`
 }
@@ -102,13 +103,13 @@ type Response struct {
 	Delegation  string `json:"delegation,omitempty"`  // base64
 	Certificate string `json:"certificate,omitempty"` // base64
 
-	Impairments []ImpairmentStatus `json:"impairments,omitempty"`
-	Series      []planet.Series    `json:"series,omitempty"`
+	Impairments []meshtypes.ImpairmentStatus `json:"impairments,omitempty"`
+	Series      []planet.Series              `json:"series,omitempty"`
 
-	Object  []byte          `json:"object,omitempty"` // a public key, a ciphertext, a revocation or an ACL
-	Ledger  json.RawMessage `json:"ledger,omitempty"`
-	Verdict Verdict         `json:"verdict,omitzero"`
-	Hosts   []netip.Addr    `json:"hosts,omitempty"`
+	Object  []byte            `json:"object,omitempty"` // a public key, a ciphertext, a revocation or an ACL
+	Ledger  json.RawMessage   `json:"ledger,omitempty"`
+	Verdict meshtypes.Verdict `json:"verdict,omitzero"`
+	Hosts   []netip.Addr      `json:"hosts,omitempty"`
 
 	Time  time.Time `json:"time,omitzero"`
 	Trace Trace     `json:"trace,omitzero"`
@@ -179,7 +180,7 @@ type Observed struct {
 }
 
 // Cell is the state of the path from the answering gateway to one destination, which is a gateway or a host. It is the
-// wire form of overlay.MatrixCell.
+// wire form of core.MatrixCell.
 type Cell struct {
 	Gateway string        `json:"gateway,omitempty"` // the gateway's ID
 	Host    netip.Addr    `json:"host,omitzero"`
@@ -187,47 +188,4 @@ type Cell struct {
 	RTT     time.Duration `json:"rttNanos,omitempty"`
 	Relayed bool          `json:"relayed,omitempty"`
 	Loss    *float64      `json:"loss,omitempty"`
-}
-
-// ImpairRequest is the argument of OpImpair, and the wire form of overlay.ImpairRequest.
-type ImpairRequest struct {
-	Impairments []Impairment  `json:"impairments,omitempty"`
-	For         time.Duration `json:"forNanos,omitempty"`
-	Clear       bool          `json:"clear,omitempty"`
-	All         bool          `json:"all,omitempty"`
-}
-
-// Impairment emulates a WAN link for the traffic between From and To. It is the wire form of overlay.Impairment.
-type Impairment struct {
-	From    string      `json:"from,omitempty"`
-	To      string      `json:"to"`
-	Link    planet.Link `json:"link"`
-	Control bool        `json:"control,omitempty"`
-}
-
-// ImpairmentStatus is an impairment in force, with its counters. It is the wire form of overlay.ImpairmentStatus.
-type ImpairmentStatus struct {
-	Impairment
-	By       string        `json:"by"`
-	Left     time.Duration `json:"leftNanos"`
-	Packets  uint64        `json:"packets"`
-	Lost     uint64        `json:"lost"`
-	Overflow uint64        `json:"overflow"`
-}
-
-// Flow is the traffic that a request asks about. It is the wire form of overlay.Flow.
-type Flow struct {
-	From     netip.Addr `json:"from"`
-	To       netip.Addr `json:"to"`
-	Protocol string     `json:"protocol"`
-	Port     uint16     `json:"port,omitempty"`
-}
-
-// Verdict says whether the ACL allows a flow, and by which rule. It is the wire form of overlay.Verdict.
-type Verdict struct {
-	Allow        bool   `json:"allow"`
-	Line         int    `json:"line,omitempty"`
-	Rule         string `json:"rule"`
-	Organisation string `json:"organisation"`
-	Gateway      string `json:"gateway"`
 }

@@ -19,7 +19,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
-	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // The Registry drops the record of a former member sooner or later. The history remembers each gateway by name until 31
@@ -157,19 +157,20 @@ func (g *Registry) remember(r *record.Record, audit bool) {
 	c, d := r.Chain.Certificate, r.Chain.Delegation
 	organisation := g.OrganisationOf(r)
 	if !knownOrganisation && !g.SameOrganisation(r) {
-		g.report.Audit(telemetry.Organisation, c.Gateway, c.Site, "organisation %s is in the mesh, with the ranges %v", organisation, d.Ranges)
+		g.report.Audit(meshtypes.EventOrganisation, c.Gateway, c.Site, "organisation %s is in the mesh, with the ranges %v", organisation,
+			d.Ranges)
 	}
 	if r.Issues && !bytes.Equal(before.IssuingKey, next.IssuingKey) {
-		g.report.Audit(telemetry.Issuer, c.Gateway, c.Site, "was appointed an issuer of %s; its ID is %s", organisation, r.ID)
+		g.report.Audit(meshtypes.EventIssuer, c.Gateway, c.Site, "was appointed an issuer of %s; its ID is %s", organisation, r.ID)
 	}
 	// The address of an ephemeral member is not audited.
 	ephemeralWithAddress := c.Ephemeral && c.Address.IsValid()
 	if added := cidr.Without(next.Prefixes, before.Prefixes); len(added) > 0 && !ephemeralWithAddress {
-		g.report.Audit(telemetry.Prefix, c.Gateway, c.Site, "an issuer of %s has granted it %v", organisation, added)
+		g.report.Audit(meshtypes.EventPrefix, c.Gateway, c.Site, "an issuer of %s has granted it %v", organisation, added)
 	}
 	for _, domain := range next.Domains {
 		if !slices.Contains(before.Domains, domain) {
-			g.report.Audit(telemetry.Prefix, c.Gateway, c.Site, "an issuer of %s has granted it the domain %s", organisation, domain)
+			g.report.Audit(meshtypes.EventPrefix, c.Gateway, c.Site, "an issuer of %s has granted it the domain %s", organisation, domain)
 		}
 	}
 }

@@ -17,6 +17,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // ErrUnknownGateway is overlay.ErrUnknownGateway.
@@ -273,7 +274,9 @@ func (g *Registry) handleVerdict(verdict record.Verdict, r *record.Record, err e
 		g.accept(r, from)
 	case record.Conflict: // The gateway has signed two records with one sequence number, and r is the record that the book keeps.
 		c := r.Chain.Certificate
-		g.report.Emit(telemetry.Event{Kind: telemetry.Refused, Gateway: c.Gateway, Site: c.Site, Text: "two records with one sequence number"})
+		g.report.Emit(meshtypes.Event{
+			Kind: meshtypes.EventRefused, Gateway: c.Gateway, Site: c.Site, Text: "two records with one sequence number",
+		})
 		g.accept(r, from)
 	case record.Limited:
 		g.deferred.Fire()

@@ -14,7 +14,6 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers/peerstest"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state/statetest"
-	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
 )
 
 // withPeer returns a gateway that knows one other.
@@ -105,7 +104,7 @@ func TestRestartOfAPeerIsReportedOnce(t *testing.T) {
 
 func TestBootIDsOfACloneAreNotReportedAsRestarts(t *testing.T) {
 	l, two := withPeer(t)
-	events := telemetry.Watch(t.Context(), l.Report, func(e telemetry.Event) telemetry.Kind { return e.Kind })
+	events := l.Report.Watch(t.Context())
 	for i := range byte(20) {
 		l.Table.BootSeen(two.ID, trust.BootID{1 + i%2})
 	}

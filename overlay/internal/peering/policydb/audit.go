@@ -5,7 +5,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
-	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // describeConflict returns the text for the operator if next discards the rules of have, because the issuer of next did
@@ -25,13 +25,13 @@ func (s *Store) audit(p *Policy) {
 	if p.Boundary != nil {
 		boundary = "; " + p.Boundary.String()
 	}
-	s.cfg.Report.Audit(telemetry.Policy, p.By, "", "its policy of %s with %d rules is in effect here (SHA-256 %s)%s",
+	s.cfg.Report.Audit(meshtypes.EventPolicy, p.By, "", "its policy of %s with %d rules is in effect here (SHA-256 %s)%s",
 		formatTime(p.Time), len(p.Rules)-len(p.Boundary.Rules(organisation)), p.Boundary.Digest(p.Source, organisation), boundary)
 	if p.Conflict == "" {
 		s.cfg.Report.Set(check.PolicyConflict)
 		return
 	}
-	s.cfg.Report.Audit(telemetry.Policy, p.By, "", "%s", p.Conflict)
+	s.cfg.Report.Audit(meshtypes.EventPolicy, p.By, "", "%s", p.Conflict)
 	const fix = "merge both changes, and run meshd apply or meshd policy set"
 	s.cfg.Report.Set(check.PolicyConflict, finding.Finding{Cause: p.Conflict, Fix: fix})
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // A gateway enforces its local rules, then the signed ACL of its organisation, and then the denials of strict (Rules).
@@ -88,7 +89,7 @@ func (s *Store) LocalCapabilities() record.Capabilities {
 func (s *Store) Boundary() *policy.Boundary {
 	p := s.Current()
 	if p.Raw == nil && (s.awaited || s.cfg.Self.Awaits(state.FileSignerLists)) {
-		return &policy.Boundary{Deny: true, Imports: []policy.Import{}} // An empty list imports nothing; nil would import all.
+		return &policy.Boundary{Deny: true, Imports: []meshtypes.Import{}} // An empty list imports nothing; nil would import all.
 	}
 	return p.Boundary
 }

@@ -22,6 +22,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 const (
@@ -47,18 +48,11 @@ type Config struct {
 	Queues   *wgdev.Queues // nil: the device has none, and only a fixed rate has an effect
 }
 
-// Setting is overlay.Shaping, which documents the fields in full.
-type Setting struct {
-	Upload  int64 // fixed limit for all traffic, in bits a second; 0: none
-	Auto    bool  // find a limit for each peer from the delay of its path
-	Minimum int64 // the least limit that Auto sets, in bits a second
-}
-
-// Service applies a Setting. The automatic rate and the warning need Run. Its methods are safe for concurrent use.
+// Service applies Config.Shaping. The automatic rate and the warning need Run. Its methods are safe for concurrent use.
 //
 // A delay that rises while this gateway sends shows that a queue on the path is filling. So Run sends probes to each
-// peer that gets traffic, and ProbeReply measures their delay. With Setting.Auto, each reply adjusts the rate limit of
-// that peer's send queue. Without Setting.Auto, the replies only serve to warn the operator.
+// peer that gets traffic, and ProbeReply measures their delay. With Shaping.Auto, each reply adjusts the rate limit of
+// that peer's send queue. Without Shaping.Auto, the replies only serve to warn the operator.
 type Service struct {
 	cfg     Config
 	began   time.Time    // package autorate gets all times as durations since began
@@ -66,7 +60,7 @@ type Service struct {
 
 	// mu guards the fields below. Rates and the warning are set under mu, so that a probe reply cannot undo a concurrent Set.
 	mu      sync.Mutex
-	setting Setting
+	setting meshtypes.Shaping
 	paths   map[trust.GatewayID]*pathState
 	warned  bool // the warning is set
 }
@@ -75,8 +69,8 @@ type Service struct {
 type pathState struct {
 	key        trust.ExchangeKey   // the peer's WireGuard key, which names its send queue
 	via        via.Path            // the underlay path that is measured
-	controller autorate.Controller // finds the rate with Setting.Auto; its Estimator also serves detector
-	detector   autorate.Detector   // detects bufferbloat without Setting.Auto
+	controller autorate.Controller // finds the rate with Shaping.Auto; its Estimator also serves detector
+	detector   autorate.Detector   // detects bufferbloat without Shaping.Auto
 	pending    []pendingProbe      // oldest first
 	lastProbe  autorate.Probe      // the probe that was sent last
 	limited    time.Time           // when the rate last held packets back
@@ -90,21 +84,21 @@ type pendingProbe struct {
 }
 
 // New returns a Service that has applied a setting.
-func New(cfg Config, setting Setting) *Service {
+func New(cfg Config, setting meshtypes.Shaping) *Service {
 	s := &Service{cfg: cfg, began: time.Now(), bloated: loop.NewTrigger(), paths: make(map[trust.GatewayID]*pathState)}
 	s.Set(setting)
 	return s
 }
 
 // Setting returns the setting in effect.
-func (s *Service) Setting() Setting {
+func (s *Service) Setting() meshtypes.Shaping {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.setting
 }
 
 // Set applies a setting at once. A change removes the warning and the rates that were found.
-func (s *Service) Set(setting Setting) {
+func (s *Service) Set(setting meshtypes.Shaping) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if setting == s.setting {

@@ -12,6 +12,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/wire"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // Revocations says which certificates are revoked. Safe for concurrent use.
@@ -127,7 +128,7 @@ func (v *Revocations) addRevocationOrEpoch(raw []byte) (fresh bool, err error) {
 	fresh, err = v.self.Root.Extend(raw)
 	if fresh {
 		v.report.Log.Warn("root CA key replaced with the recovery secret", "epoch", v.self.Root.Epoch())
-		v.report.Audit(telemetry.Recovered, "", "", "authority %d is the root CA from now on", v.self.Root.Epoch())
+		v.report.Audit(meshtypes.EventRecovered, "", "", "authority %d is the root CA from now on", v.self.Root.Epoch())
 	} else if errors.Is(err, trust.ErrFork) {
 		v.report.Warn(check.Fork,
 			"meshd recover ran twice with one secret, and the mesh is split: the gateways of one part must join the other with tickets")

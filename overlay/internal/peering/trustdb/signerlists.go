@@ -14,6 +14,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // The signer list of an organisation names the issuing keys that may sign its document, and the issuing keys that are
@@ -266,17 +267,17 @@ func (s *SignerLists) audit(before trust.SignerList, v *trust.SignerVersion) {
 	by := v.Delegation.Key[:]
 	if before.Excludes(v.Delegation.IssuingKey()) {
 		s.report.Log.Warn("document was taken over by an issuer that was no signer", "organisation", organisation)
-		s.report.Audit(telemetry.Recovered, "", "", "key %.16x has taken over the document of %s without being a signer", by, organisation)
+		s.report.Audit(meshtypes.EventRecovered, "", "", "key %.16x has taken over the document of %s without being a signer", by, organisation)
 	}
 	for _, signer := range v.List.Signers {
 		if !slices.Contains(before.Signers, signer) {
-			s.report.Audit(telemetry.Issuer, signer.Gateway, "", "its key %.16x signs the document of %s; added by key %.16x",
+			s.report.Audit(meshtypes.EventIssuer, signer.Gateway, "", "its key %.16x signs the document of %s; added by key %.16x",
 				signer.Key[:], organisation, by)
 		}
 	}
 	for _, revoked := range v.List.Revoked {
 		if !before.KeyRevoked(revoked.IssuingKey) {
-			s.report.Audit(telemetry.Issuer, "", "", "issuing key %.16x of %s is revoked by key %.16x", revoked.Key[:], organisation, by)
+			s.report.Audit(meshtypes.EventIssuer, "", "", "issuing key %.16x of %s is revoked by key %.16x", revoked.Key[:], organisation, by)
 		}
 	}
 }

@@ -7,7 +7,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
-	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 const duplicateWarning = "duplicate identity: another machine uses this gateway's keys; stop it, or enrol this one again with a new ticket. This warning ends five minutes after the other machine stops"
@@ -139,7 +139,7 @@ func (p *Publisher) Supersede(r *record.Record) {
 		if !hadClone {
 			c := self.Certificate()
 			report.Warn(check.DuplicateIdentity, duplicateWarning)
-			report.Emit(telemetry.Event{Kind: telemetry.Duplicate, Gateway: c.Gateway, Site: c.Site, Text: duplicateWarning})
+			report.Emit(meshtypes.Event{Kind: meshtypes.EventDuplicate, Gateway: c.Gateway, Site: c.Site, Text: duplicateWarning})
 		}
 		p.Trigger() // Run sets its timer again
 		return

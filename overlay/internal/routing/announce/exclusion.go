@@ -3,23 +3,14 @@ package announce
 import (
 	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
-	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
-)
-
-// Exclusion is overlay.Exclusion: the reason why this gateway is not a member any more. It is empty for a member.
-type Exclusion string
-
-// Why a gateway is no member any more.
-const (
-	Removed  Exclusion = "removed"
-	Replaced Exclusion = "replaced"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // Excluded reports whether this gateway announces nothing because it was revoked or replaced.
 func (p *Publisher) Excluded() bool { return p.Exclusion() != "" }
 
 // Exclusion returns the last result of CheckMembership.
-func (p *Publisher) Exclusion() Exclusion {
+func (p *Publisher) Exclusion() meshtypes.Exclusion {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.exclusion
@@ -30,18 +21,18 @@ func (p *Publisher) Exclusion() Exclusion {
 func (p *Publisher) CheckMembership() {
 	own := &record.Record{Chain: p.cfg.Self.Chain()}
 	c := own.Chain.Certificate
-	var exclusion Exclusion
+	var exclusion meshtypes.Exclusion
 	var why string
-	kind := telemetry.Replaced
+	kind := meshtypes.EventReplaced
 	for _, r := range p.cfg.Registry.All() {
 		if r.ID != p.cfg.Self.ID && r.Chain.Certificate.Gateway == c.Gateway && p.cfg.Registry.Supersedes(r, own) {
-			exclusion = Replaced
+			exclusion = meshtypes.ExcludedReplaced
 			why = "replaced by " + r.ID.Short() + ", another machine with its name"
 		}
 	}
 	if p.cfg.Revocations.Revoked(own.Chain) {
-		exclusion = Removed
-		kind = telemetry.Removed
+		exclusion = meshtypes.ExcludedRemoved
+		kind = meshtypes.EventRemoved
 		why = "removed from the mesh"
 	}
 	p.mu.Lock()
@@ -57,7 +48,7 @@ func (p *Publisher) CheckMembership() {
 	}
 	p.cfg.Report.Warn(check.Membership, why)
 	p.Trigger()
-	if exclusion == Removed {
+	if exclusion == meshtypes.ExcludedRemoved {
 		p.removed.Fire()
 	}
 }

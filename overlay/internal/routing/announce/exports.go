@@ -54,7 +54,7 @@ func prefixesOf(r *record.Record) (announced []netip.Prefix) {
 	return cidr.Normalize(announced)
 }
 
-// InitialGrants implements overlay.Mesh.InitialGrants. It returns the part of the current grants that the gateway had at
+// InitialGrants implements core.Mesh.InitialGrants. It returns the part of the current grants that the gateway had at
 // its start or, if strict, at its first strict start.
 func (p *Publisher) InitialGrants() []netip.Prefix {
 	return cidr.Intersect(p.cfg.Exports.initial, p.cfg.Self.Granted())

@@ -9,6 +9,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // Learn announces the routes within the grant that the site's routing protocol has now, beside the configured routes.
@@ -27,11 +28,11 @@ func (p *Publisher) Learn(within func(p netip.Prefix, limit int) []netip.Prefix)
 	foundAny := slices.ContainsFunc(p.cfg.Self.Granted(), func(g netip.Prefix) bool { return len(within(g, 1)) > 0 })
 	p.mu.Lock()
 	p.learnedNothing = !foundAny
-	same := slices.EqualFunc(p.learned, prefixes, func(r record.Route, prefix netip.Prefix) bool { return r.Prefix == prefix })
+	same := slices.EqualFunc(p.learned, prefixes, func(r meshtypes.Route, prefix netip.Prefix) bool { return r.Prefix == prefix })
 	if !same {
 		p.learned = nil
 		for _, prefix := range prefixes {
-			p.learned = append(p.learned, record.Route{Prefix: prefix, Priority: p.cfg.LearnedPriority})
+			p.learned = append(p.learned, meshtypes.Route{Prefix: prefix, Priority: p.cfg.LearnedPriority})
 		}
 	}
 	p.mu.Unlock()
@@ -44,11 +45,11 @@ func (p *Publisher) Learn(within func(p netip.Prefix, limit int) []netip.Prefix)
 // LacksLearnedRoutes reports whether this gateway's routing daemon seems to be down or to have lost its neighbours.
 // theirs are the routes of another gateway of the site. The result is true if Learn has found no route at all, although
 // theirs has a subnet that this gateway would learn too: a subnet within the grant that no configured route covers.
-func (p *Publisher) LacksLearnedRoutes(theirs []record.Route) bool {
+func (p *Publisher) LacksLearnedRoutes(theirs []meshtypes.Route) bool {
 	granted := p.cfg.Self.Granted()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.learnedNothing && slices.ContainsFunc(theirs, func(r record.Route) bool {
+	return p.learnedNothing && slices.ContainsFunc(theirs, func(r meshtypes.Route) bool {
 		return !r.Prefix.IsSingleIP() && cidr.CoveredBy(r.Prefix, granted) && !covers(p.routes, r.Prefix)
 	})
 }
@@ -58,7 +59,9 @@ const maxLearned = 4096
 
 // learnable returns the learned prefixes that no configured route covers. If those are too many for a record, it returns
 // the grants that contain them instead, and summarised is true.
-func learnable(granted []netip.Prefix, configured []record.Route, within func(netip.Prefix, int) []netip.Prefix) (prefixes []netip.Prefix, summarised bool) {
+func learnable(
+	granted []netip.Prefix, configured []meshtypes.Route, within func(netip.Prefix, int) []netip.Prefix,
+) (prefixes []netip.Prefix, summarised bool) {
 	var grantsWithRoutes []netip.Prefix
 	for _, g := range cidr.Normalize(granted) {
 		if covers(configured, g) {
@@ -79,6 +82,6 @@ func learnable(granted []netip.Prefix, configured []record.Route, within func(ne
 	return prefixes, false
 }
 
-func covers(routes []record.Route, p netip.Prefix) bool {
-	return slices.ContainsFunc(routes, func(r record.Route) bool { return cidr.Covers(r.Prefix, p) })
+func covers(routes []meshtypes.Route, p netip.Prefix) bool {
+	return slices.ContainsFunc(routes, func(r meshtypes.Route) bool { return cidr.Covers(r.Prefix, p) })
 }

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 func TestLearnedRoutesFitIntoARecord(t *testing.T) {
@@ -22,7 +23,9 @@ func TestLearnedRoutesFitIntoARecord(t *testing.T) {
 		{"10.30.0.0/17", maxLearned + 1, "[10.30.0.0/16] true"},
 		{"10.30.0.0/16", maxLearned + 1, "[] false"},
 	} {
-		prefixes, summarised := learnable(granted, []record.Route{{Prefix: netip.MustParsePrefix(tt.configured)}}, func(p netip.Prefix, limit int) (found []netip.Prefix) {
+		prefixes, summarised := learnable(granted, []meshtypes.Route{
+			{Prefix: netip.MustParsePrefix(tt.configured)},
+		}, func(p netip.Prefix, limit int) (found []netip.Prefix) {
 			for a := p.Addr(); p == granted[0] && len(found) < min(tt.hosts, limit); a = a.Next() {
 				found = append(found, netip.PrefixFrom(a, 32))
 			}

@@ -27,6 +27,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // publishDelay merges a burst of changes into one record, within the one record a second that peers accept.
@@ -57,7 +58,7 @@ type Config struct {
 	Stale       loop.Trigger // wakes Run, as Publisher.Trigger does; it may be fired before New
 	LANs        *router.LANs
 	Host        interface {
-		WithOwnAddresses([]record.Route) []record.Route
+		WithOwnAddresses([]meshtypes.Route) []meshtypes.Route
 		Unenforced() error
 	} // router.Host
 	Port     interface{ SetRelayLimits(*link.RelayLimits) } // link.Port
@@ -65,7 +66,7 @@ type Config struct {
 
 	// Routes are the configured routes, checked by CheckGranted. With nil, the gateway announces what Exports permits,
 	// and the routes follow a change of the grant.
-	Routes  []record.Route
+	Routes  []meshtypes.Route
 	Exports Exports
 	// Attached selects the granted prefixes behind attached peers, which a nil Routes leaves out. It may be nil.
 	Attached    func(grant netip.Prefix) bool
@@ -100,8 +101,8 @@ type Publisher struct {
 	publishing sync.Mutex // held from taking a sequence number until the registry has the record
 
 	mu             sync.Mutex        // guards all below and cfg.Sequence
-	routes         []record.Route    // the configured routes, or the result of defaultRoutes
-	learned        []record.Route    // see Learn
+	routes         []meshtypes.Route // the configured routes, or the result of defaultRoutes
+	learned        []meshtypes.Route // see Learn
 	learnedNothing bool              // the last Learn found no route within the grant
 	followsGrant   bool              // routes is the result of defaultRoutes, and is recomputed when the grant changes
 	attached       []record.Attached // see SetAttached
@@ -109,8 +110,8 @@ type Publisher struct {
 	nextHops       []netip.Addr      // see SetAttached
 	published      *record.Record    // the last record of this gateway; nil before the first
 	duplicate      duplicateDetector
-	exclusion      Exclusion    // the last result of CheckMembership
-	removed        loop.Trigger // see OnRemoval
+	exclusion      meshtypes.Exclusion // the last result of CheckMembership
+	removed        loop.Trigger        // see OnRemoval
 }
 
 // New returns a Publisher that has not published yet.
@@ -338,7 +339,7 @@ func (p *Publisher) Draft() record.Record {
 	// A record has only routes within the grant, and no routes at all if this gateway was revoked or replaced.
 	granted := r.Chain.Certificate.Prefixes()
 	excluded := p.Excluded()
-	r.Routes = slices.DeleteFunc(r.Routes, func(route record.Route) bool { return excluded || !cidr.CoveredBy(route.Prefix, granted) })
-	slices.SortFunc(r.Routes, func(a, b record.Route) int { return a.Prefix.Compare(b.Prefix) })
+	r.Routes = slices.DeleteFunc(r.Routes, func(route meshtypes.Route) bool { return excluded || !cidr.CoveredBy(route.Prefix, granted) })
+	slices.SortFunc(r.Routes, func(a, b meshtypes.Route) int { return a.Prefix.Compare(b.Prefix) })
 	return r
 }

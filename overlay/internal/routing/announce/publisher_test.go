@@ -7,24 +7,23 @@ import (
 	"testing"
 	"time"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers/peerstest"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/announce"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/announce/announcetest"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
-	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state/statetest"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
-func routes(prefixes ...string) (out []record.Route) {
+func routes(prefixes ...string) (out []meshtypes.Route) {
 	for _, p := range prefixes {
-		out = append(out, record.Route{Prefix: netip.MustParsePrefix(p)})
+		out = append(out, meshtypes.Route{Prefix: netip.MustParsePrefix(p)})
 	}
 	return out
 }
 
-func newPublisher(t *testing.T, configured []record.Route) (*announce.Publisher, *peerstest.Local) {
+func newPublisher(t *testing.T, configured []meshtypes.Route) (*announce.Publisher, *peerstest.Local) {
 	t.Helper()
 	l := peerstest.New()
 	p := announcetest.New(l, new(router.LANs), configured)
@@ -49,7 +48,7 @@ func TestRecordIsSignedAgainOnlyIfItChanged(t *testing.T) {
 func TestRoutesOutsideTheGrantChangeNothing(t *testing.T) {
 	p, l := newPublisher(t, nil)
 	err := p.SetRoutes(routes("10.1.2.0/24", "10.9.0.0/16"))
-	if refused, ok := errors.AsType[*state.GrantError](err); !ok || refused.Prefix != netip.MustParsePrefix("10.9.0.0/16") {
+	if refused, ok := errors.AsType[*meshtypes.GrantError](err); !ok || refused.Prefix != netip.MustParsePrefix("10.9.0.0/16") {
 		t.Errorf("got %v, want a *GrantError of 10.9.0.0/16", err)
 	}
 	l.Calls.Want(t, "refusal")
@@ -59,7 +58,7 @@ func TestRoutesOutsideTheGrantChangeNothing(t *testing.T) {
 }
 
 func TestWiderGrantIsAnnouncedUnlessRoutesAreConfigured(t *testing.T) {
-	for name, c := range map[string]struct{ configured, want []record.Route }{
+	for name, c := range map[string]struct{ configured, want []meshtypes.Route }{
 		"all grants": {nil, routes("10.1.0.0/16", "10.5.0.0/16")},
 		"configured": {routes("10.1.0.0/17"), routes("10.1.0.0/17")},
 	} {

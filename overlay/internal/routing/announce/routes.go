@@ -9,22 +9,22 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
-	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
-// CheckGranted returns a *state.GrantError for the first route that the gateway's certificate does not grant.
-func CheckGranted(self *state.Identity, routes []record.Route) error {
+// CheckGranted returns a *meshtypes.GrantError for the first route that the gateway's certificate does not grant.
+func CheckGranted(self *state.Identity, routes []meshtypes.Route) error {
 	granted := self.Granted()
 	for _, r := range routes {
 		if !cidr.CoveredBy(r.Prefix, granted) {
-			return &state.GrantError{Prefix: r.Prefix, Granted: granted}
+			return &meshtypes.GrantError{Prefix: r.Prefix, Granted: granted}
 		}
 	}
 	return nil
 }
 
 // Routes returns the announced routes, configured and learned, with their configured priorities.
-func (p *Publisher) Routes() []record.Route {
+func (p *Publisher) Routes() []meshtypes.Route {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	routes := slices.Clone(p.routes)
@@ -37,7 +37,7 @@ func (p *Publisher) Routes() []record.Route {
 }
 
 // Configured is Routes without the learned ones.
-func (p *Publisher) Configured() []record.Route {
+func (p *Publisher) Configured() []meshtypes.Route {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return slices.Clone(p.routes)
@@ -46,7 +46,7 @@ func (p *Publisher) Configured() []record.Route {
 // EffectiveRoutes is Routes with the priorities that peers are to see. A route gets a worse priority than configured if
 // this gateway is drained, or if the route's LAN is down. All routes get the worst priority while this gateway has lost
 // its stored revocations, because it opens no tunnel until it has them again.
-func (p *Publisher) EffectiveRoutes() []record.Route {
+func (p *Publisher) EffectiveRoutes() []meshtypes.Route {
 	routes := p.Routes()
 	for i, r := range routes {
 		routes[i].Priority = p.cfg.LANs.Priority(r.Prefix, r.Priority)
@@ -58,7 +58,7 @@ func (p *Publisher) EffectiveRoutes() []record.Route {
 }
 
 // SetRoutes replaces the announced routes, or changes nothing and returns the error of CheckGranted.
-func (p *Publisher) SetRoutes(routes []record.Route) error {
+func (p *Publisher) SetRoutes(routes []meshtypes.Route) error {
 	if err := CheckGranted(p.cfg.Self, routes); err != nil {
 		return err
 	}
@@ -81,7 +81,7 @@ func (p *Publisher) RoutesChanged() {
 func (p *Publisher) SetPriority(which func(netip.Prefix) bool, priority uint16) (changed []netip.Prefix) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for _, routes := range [][]record.Route{p.routes, p.learned} {
+	for _, routes := range [][]meshtypes.Route{p.routes, p.learned} {
 		for i, r := range routes {
 			if which(r.Prefix) {
 				p.followsGrant = false // followGrant must not replace the routes, which would reset the priority.
@@ -110,22 +110,24 @@ func (p *Publisher) followGrant(before []netip.Prefix) {
 	if p.followsGrant {
 		p.routes = p.defaultRoutes()
 	}
-	outside := func(r record.Route) bool { return !cidr.CoveredBy(r.Prefix, granted) }
+	outside := func(r meshtypes.Route) bool { return !cidr.CoveredBy(r.Prefix, granted) }
 	p.routes = slices.DeleteFunc(p.routes, outside)
 	p.learned = slices.DeleteFunc(p.learned, outside)
 	p.mu.Unlock()
 	c := p.cfg.Self.Certificate()
 	p.cfg.Report.Log.Info("grant changed", "routes", granted)
-	p.cfg.Report.Emit(telemetry.Event{Kind: telemetry.Granted, Gateway: c.Gateway, Site: c.Site, Text: fmt.Sprintf("it has %v now", granted)})
+	p.cfg.Report.Emit(meshtypes.Event{
+		Kind: meshtypes.EventGranted, Gateway: c.Gateway, Site: c.Site, Text: fmt.Sprintf("it has %v now", granted),
+	})
 	p.RoutesChanged()
 }
 
 // defaultRoutes returns the routes of a gateway without configured routes: a route with the best priority for each granted
 // prefix that Exports permits, unless the prefix is behind an attached peer.
-func (p *Publisher) defaultRoutes() (out []record.Route) {
+func (p *Publisher) defaultRoutes() (out []meshtypes.Route) {
 	for _, prefix := range p.exportable() {
 		if p.cfg.Attached == nil || !p.cfg.Attached(prefix) {
-			out = append(out, record.Route{Prefix: prefix})
+			out = append(out, meshtypes.Route{Prefix: prefix})
 		}
 	}
 	return out

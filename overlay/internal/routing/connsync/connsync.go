@@ -24,7 +24,6 @@ import (
 	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
-	"github.com/planetmesh/planetmesh/overlay/internal/model/netmap"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
@@ -34,6 +33,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 const (
@@ -92,7 +92,7 @@ type Config struct {
 	Peers       *peers.Table
 	API         *peerapi.API
 	Routes      Routes
-	Map         netmap.Table
+	Map         meshtypes.PrefixMap
 	Table       Table // nil: the ACL does not use conntrack on this gateway
 }
 

@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
-	"github.com/planetmesh/planetmesh/overlay/internal/model/netmap"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
@@ -20,6 +19,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi/peerapitest"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers/peerstest"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state/statetest"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // table is a conntrack table, on a gateway that routes fd02::/16 and 10.2.0.0/16 into the mesh.
@@ -64,7 +64,7 @@ func newPair(t *testing.T) (locals [2]*peerstest.Local, services [2]*Service, ta
 		services[i] = New(Config{
 			Self: l.Self, Report: l.Report, Registry: l.Registry, Peers: l.Table, API: api, Routes: tables[i], Table: tables[i],
 			Revocations: l.Revocations,
-			Map:         netmap.Table{{LAN: netip.MustParsePrefix("192.168.1.0/24"), Mesh: netip.MustParsePrefix("10.7.7.0/24")}},
+			Map:         meshtypes.PrefixMap{{LAN: netip.MustParsePrefix("192.168.1.0/24"), Mesh: netip.MustParsePrefix("10.7.7.0/24")}},
 		})
 	}
 	for i, l := range locals {

@@ -16,7 +16,6 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/host/portmap"
-	"github.com/planetmesh/planetmesh/overlay/internal/model/netmap"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/via"
@@ -26,6 +25,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // Prober is the part of path.Prober that discovery controls.
@@ -71,7 +71,7 @@ type Config struct {
 	EndpointNames, SeedNames []string                                                     // valid for ParseHostPort
 	LookupHost               func(ctx context.Context, host string) ([]netip.Addr, error) // nil: the host's resolver
 	PortMapping              bool
-	Map                      netmap.Table // the 1:1 NAT between LAN prefixes and the prefixes that the mesh sees
+	Map                      meshtypes.PrefixMap // the 1:1 NAT between LAN prefixes and the prefixes that the mesh sees
 	// Virtual is set if the program supplies the socket or the local addresses, so that the host's routes do not apply.
 	Virtual bool
 }

@@ -8,7 +8,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/model/netmap"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/via"
@@ -16,6 +15,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers/peerstest"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state/statetest"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // candidates is prober, port and listener. It keeps the candidates of each peer.
@@ -80,7 +80,7 @@ func TestOwnEndpointsAreConfiguredThenLocalThenReflexive(t *testing.T) {
 // The peer of a pair would choose the virtual router address, which moves; at other sites it belongs to another host.
 func TestAddressInAMappedLANIsNoEndpoint(t *testing.T) {
 	s, _, _, _ := newService(Config{
-		Virtual: true, Map: netmap.Table{{LAN: netip.MustParsePrefix("192.168.1.0/24"), Mesh: netip.MustParsePrefix("10.1.7.0/24")}},
+		Virtual: true, Map: meshtypes.PrefixMap{{LAN: netip.MustParsePrefix("192.168.1.0/24"), Mesh: netip.MustParsePrefix("10.1.7.0/24")}},
 		Host: statetest.Must(router.Open(router.Config{LocalAddrs: func() []netip.Addr {
 			return []netip.Addr{netip.MustParseAddr("203.0.113.1"), netip.MustParseAddr("192.168.1.1")}
 		}})),

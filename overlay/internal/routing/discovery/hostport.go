@@ -10,7 +10,7 @@ import (
 
 var errHostPort = errors.New("is neither an address nor a host name, with a port")
 
-// ParseHostPort implements overlay.ParseHostPort: it splits HOST:PORT and validates both parts.
+// ParseHostPort implements core.ParseHostPort: it splits HOST:PORT and validates both parts.
 // The message of an error is written to follow the input, as in "has no port".
 func ParseHostPort(text string) (host string, port uint16, err error) {
 	host, number, err := net.SplitHostPort(text)

@@ -9,6 +9,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 func TestSuspendIsNoticedAndSmallStepsOfTheClockAreNot(t *testing.T) {
@@ -45,12 +46,12 @@ func TestIdleGatewayNoticesASuspendWithItsFirstPacket(t *testing.T) {
 }
 
 func TestKindOfNATFollowsFromWhereOthersSeeUs(t *testing.T) {
-	for want, seen := range map[NATKind][]string{
-		"":           {"[2001:db8::1]:1"},
-		NATNone:      {"10.0.0.1:1"},
-		NATUnknown:   {"10.0.0.1:1", "192.0.2.1:5"},
-		NATCone:      {"192.0.2.1:5", "192.0.2.1:5", "192.0.2.1:6"}, // one may lie
-		NATSymmetric: {"192.0.2.1:5", "192.0.2.1:6"},
+	for want, seen := range map[meshtypes.NATKind][]string{
+		"":                     {"[2001:db8::1]:1"},
+		meshtypes.NATNone:      {"10.0.0.1:1"},
+		meshtypes.NATUnknown:   {"10.0.0.1:1", "192.0.2.1:5"},
+		meshtypes.NATCone:      {"192.0.2.1:5", "192.0.2.1:5", "192.0.2.1:6"}, // one may lie
+		meshtypes.NATSymmetric: {"192.0.2.1:5", "192.0.2.1:6"},
 	} {
 		observed := make(map[trust.GatewayID]netip.AddrPort)
 		for i, at := range seen {

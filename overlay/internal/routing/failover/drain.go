@@ -30,7 +30,7 @@ const parallelDeliveries = 32
 // cannot delay the failover of the LAN's virtual IP address for longer.
 const confirmWait = 3 * time.Second
 
-// ErrNoStandby is overlay.ErrNoStandby.
+// ErrNoStandby is core.ErrNoStandby.
 var ErrNoStandby = errors.New("no other gateway of this site can take over")
 
 // LoadDrained reports whether the last run was drained.
@@ -42,7 +42,7 @@ func LoadDrained(self *state.Identity) (bool, error) {
 	return true, self.Tolerate(fileDrained, err)
 }
 
-// SetDrained implements overlay.Mesh.SetDrained. A drain moves the site's traffic to a standby, for maintenance.
+// SetDrained implements core.Mesh.SetDrained. A drain moves the site's traffic to a standby, for maintenance.
 // SetDrained refuses a drain if a prefix has no standby. Otherwise it announces the new priority, and delivers the new
 // record to each live peer.
 func (s *Site) SetDrained(ctx context.Context, drained bool) error {

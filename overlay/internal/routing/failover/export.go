@@ -7,6 +7,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // exportPause is the interval of RunExport.
@@ -25,7 +26,7 @@ func (s *Site) Exports() bool {
 	// Right after the start no gateway has answered yet, so no gateway counts as down.
 	isDown := func(r *record.Record) bool { return s.probed.Load() && !s.cfg.Peers.Alive(r.ID) }
 	others := slices.DeleteFunc(s.others(), isDown)
-	byPrefix := func(a, b record.Route) int { return a.Prefix.Compare(b.Prefix) }
+	byPrefix := func(a, b meshtypes.Route) int { return a.Prefix.Compare(b.Prefix) }
 	for _, route := range slices.SortedFunc(slices.Values(own.Routes), byPrefix) {
 		if s.isAttached(route.Prefix) { // The prefix is announced only while its peer is connected.
 			continue
@@ -33,7 +34,7 @@ func (s *Site) Exports() bool {
 		ours := candidate{id: own.ID, priority: route.Priority}
 		shared := false
 		for _, r := range others {
-			i := slices.IndexFunc(r.Routes, func(theirs record.Route) bool { return theirs.Prefix == route.Prefix })
+			i := slices.IndexFunc(r.Routes, func(theirs meshtypes.Route) bool { return theirs.Prefix == route.Prefix })
 			if i < 0 {
 				continue
 			}

@@ -11,6 +11,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/announce/announcetest"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state/statetest"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 var transit = netip.MustParsePrefix("10.1.0.0/24")
@@ -21,7 +22,7 @@ func newRoutingSite() (s *Site, l *peerstest.Local, otherSite trust.GatewayID) {
 	s = New(Config{
 		Self: l.Self, Report: l.Report, Registry: l.Registry, Peers: l.Table, LANs: lans, Redistribute: true,
 		Revocations: l.Revocations,
-		Publisher:   announcetest.New(l, lans, []record.Route{{Prefix: transit}}), Started: time.Now().Add(-time.Hour),
+		Publisher:   announcetest.New(l, lans, []meshtypes.Route{{Prefix: transit}}), Started: time.Now().Add(-time.Hour),
 	})
 	otherSite = l.Add(l.CA.Gateway("gw-two", "two").Record()).ID
 	l.SetPath(otherSite, "192.0.2.20:17946", true)
@@ -31,9 +32,9 @@ func newRoutingSite() (s *Site, l *peerstest.Local, otherSite trust.GatewayID) {
 // addStandby adds a live gateway of the site that announces transit and more.
 func addStandby(l *peerstest.Local, more ...string) trust.GatewayID {
 	id := l.Add(l.CA.Gateway("gw-standby", "one", lan.String(), "10.7.0.0/16").Record(func(r *record.Record) {
-		r.Routes = []record.Route{{Prefix: transit, Priority: 5}}
+		r.Routes = []meshtypes.Route{{Prefix: transit, Priority: 5}}
 		for _, p := range more {
-			r.Routes = append(r.Routes, record.Route{Prefix: netip.MustParsePrefix(p), Priority: 5})
+			r.Routes = append(r.Routes, meshtypes.Route{Prefix: netip.MustParsePrefix(p), Priority: 5})
 		}
 	})).ID
 	l.SetPath(id, "192.0.2.9:17946", true)

@@ -17,6 +17,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // holdDown is how long peers avoid a gateway that is back after a crash, plus the time to move their routes
@@ -129,7 +130,7 @@ func (s *Site) reachesOtherSite() bool {
 // gateway announces no such network. Host routes do not count.
 func (s *Site) Rank(a netip.Addr) (shared, first bool) {
 	// longest returns the route to the most specific network that contains a.
-	longest := func(routes []record.Route) (r record.Route, ok bool) {
+	longest := func(routes []meshtypes.Route) (r meshtypes.Route, ok bool) {
 		for _, other := range routes {
 			inNetwork := other.Prefix.Contains(a) && !other.Prefix.IsSingleIP()
 			longer := !ok || other.Prefix.Bits() > r.Prefix.Bits()

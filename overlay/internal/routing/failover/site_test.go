@@ -13,6 +13,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/announce/announcetest"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state/statetest"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 var lan = netip.MustParsePrefix("10.1.0.0/16")
@@ -34,7 +35,9 @@ func newPair() (*Site, *peerstest.Local, trust.GatewayID) {
 		Revocations: l.Revocations,
 		LANs:        lans, Host: stub{l.Calls}, Listener: stub{l.Calls}, Started: time.Now().Add(-time.Hour),
 	})
-	standby := l.Add(l.CA.Gateway("gw-standby", "one", lan.String()).Record(func(r *record.Record) { r.Routes = []record.Route{{Prefix: lan, Priority: 5}} }))
+	standby := l.Add(l.CA.Gateway("gw-standby", "one", lan.String()).Record(func(r *record.Record) {
+		r.Routes = []meshtypes.Route{{Prefix: lan, Priority: 5}}
+	}))
 	l.SetPath(standby.ID, "192.0.2.9:17946", true)
 	l.Calls.Take()
 	return s, l, standby.ID

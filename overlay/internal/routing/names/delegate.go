@@ -42,7 +42,7 @@ func (s *Service) HandleResolve(ctx context.Context, from trust.GatewayID, req p
 func (s *Service) answerGateway(ctx context.Context, from trust.GatewayID, query *dns.Msg) (answer, error) {
 	q, supported := questionOf(query)
 	self := s.self()
-	servers := s.currentSettings().Servers
+	servers := serversOf(s.currentSettings())
 	domains := s.servedDomains()
 	ours := func(name string) bool { return withinAny(name, domains) } // The name is in a served domain.
 	p, exact := parseReverse(q.name)

@@ -16,6 +16,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/wire"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/policydb"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // An issuer can grant a DNS domain, such as corp.example, to any site. That site would then get the queries for the
@@ -26,14 +27,10 @@ import (
 //  2. If the site is of another organisation, the imports in the signed policy of this gateway's organisation have the domain.
 //  3. The domain does not lie within a domain of an organisation with a better claim (see claim and resolveConflict).
 
-// Import is an entry of the accept list: a domain without the final dot, and the organisation that must have granted it.
-// An empty From means any organisation. The list also has entries for prefixes, which have no domain.
-type Import struct{ Domain, From string }
-
-// Domain is a domain that a site is granted.
+// Domain is a DNS domain that an issuer has granted to a site. JSON-stable.
 type Domain struct {
-	Name    string
-	Refused string // why this gateway does not send the site its queries; empty if it does
+	Name    string `json:"name"`
+	Refused string `json:"refused,omitempty"` // why this gateway does not send its queries to the site
 }
 
 // CheckDomain returns an error if name is not valid as a domain in a certificate.
@@ -85,7 +82,7 @@ func withinAny(name string, domains []string) bool {
 }
 
 // SetImports replaces the accept list.
-func (s *Service) SetImports(accept []Import) {
+func (s *Service) SetImports(accept []meshtypes.Import) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.accept = slices.Clone(accept)
@@ -236,7 +233,7 @@ func (s *Service) checkDomains() {
 	settings := s.currentSettings()
 	granted := s.cfg.Self.Certificate().Domains
 	served := s.servedDomains()
-	if len(served) > 0 && len(settings.Servers) == 0 {
+	if len(served) > 0 && len(serversOf(settings)) == 0 {
 		found = append(found, finding.Finding{
 			Cause: "queries for " + strings.Join(granted, ", ") + " fail at this gateway, which knows no DNS server for them",
 			Fix:   "set dns.server to the DNS server of this site",
@@ -262,9 +259,9 @@ func (s *Service) checkDomains() {
 
 // domainFilter says which domains of other sites this gateway imports.
 type domainFilter struct {
-	accept []Import // if the list is not empty, it alone decides
-	strict bool     // without an accept list, refuse the domains that have a risk
-	search []string // the search list of this host
+	accept []meshtypes.Import // if the list is not empty, it alone decides
+	strict bool               // without an accept list, refuse the domains that have a risk
+	search []string           // the search list of this host
 }
 
 // accepted returns the parts of an organisation's domain that are imported, or why there are none.
@@ -298,10 +295,8 @@ func (s *Service) declaredImports() *domainFilter {
 	if b == nil || b.Imports == nil {
 		return nil
 	}
-	f := &domainFilter{accept: []Import{{}}} // The blank entry matches no domain. An empty list would accept all domains.
-	for _, i := range b.Imports {
-		f.accept = append(f.accept, Import{Domain: i.Domain, From: i.From})
-	}
+	f := &domainFilter{accept: []meshtypes.Import{{}}} // The blank entry matches no domain. An empty list would accept all domains.
+	f.accept = append(f.accept, b.Imports...)
 	return f
 }
 
@@ -319,7 +314,7 @@ func (f domainFilter) narrow(org string, domains []string) (parts []string, refu
 
 // lists reports whether an entry of the accept list contains a domain, and accepts the domain from org.
 func (f domainFilter) lists(org, domain string) bool {
-	return slices.ContainsFunc(f.accept, func(i Import) bool {
+	return slices.ContainsFunc(f.accept, func(i meshtypes.Import) bool {
 		return i.Domain != "" && dns.IsSubDomain(i.Domain+".", domain) && (i.From == "" || i.From == org)
 	})
 }

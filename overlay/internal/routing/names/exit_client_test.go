@@ -8,6 +8,7 @@ import (
 	"github.com/miekg/dns"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 func TestNamesFallBackToTheNextExit(t *testing.T) {
@@ -19,10 +20,10 @@ func TestNamesFallBackToTheNextExit(t *testing.T) {
 	one.cfg.ExitFallbacks = []string{"three"}
 	two.cfg.OfferExit = true
 	three.cfg.OfferExit = true
-	working := Settings{Upstream: newServer(t, "www.example.org. A 198.51.100.7").at}
-	one.publish(Settings{})
+	working := meshtypes.Names{Upstream: newServer(t, "www.example.org. A 198.51.100.7").at}
+	one.publish(meshtypes.Names{})
 	three.publish(working)
-	two.publish(Settings{Upstream: closedPort(t)})
+	two.publish(meshtypes.Names{Upstream: closedPort(t)})
 	one.want(lan, "www.example.org A", "NOERROR 198.51.100.7")
 	one.checkExits(t.Context())
 	one.wantFinding("upstream DNS server of exit node two")

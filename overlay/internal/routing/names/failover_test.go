@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/miekg/dns"
+
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 func soaText(zone, primary string) string {
@@ -45,14 +47,14 @@ func TestSitesShareADomain(t *testing.T) {
 		servers = append(servers, newServer(t, soaText("corp.example", fmt.Sprint("dc", n))))
 	}
 	for n, g := range sites {
-		g.publish(Settings{Servers: servers[n].at})
+		g.publish(meshtypes.Names{BackupServers: servers[n].at})
 	}
 	for n, g := range sites {
 		g.wantPrimary("pc.corp.example", fmt.Sprint("dc", n))
 	}
 	servers[0].rcode.Store(dns.RcodeRefused)
 	servers[1].rcode.Store(dns.RcodeServerFailure)
-	sites[2].publish(Settings{Servers: closedPort(t)})
+	sites[2].publish(meshtypes.Names{BackupServers: closedPort(t)})
 	for _, g := range m.gateways {
 		g.wantPrimary("pc.corp.example", "dc3")
 	}
@@ -83,9 +85,9 @@ func TestGrantedReverseZone(t *testing.T) {
 	two := m.granted("two", 2, "10.in-addr.arpa", "corp.example")
 	m.ca.Organisation("uni")
 	uni := m.granted("uni", 3)
-	one.publish(Settings{Hosts: hosts("nas 10.1.0.5 pc 10.1.0.7")})
-	uni.publish(Settings{})
-	two.publish(Settings{Servers: newServer(t, soaText("10.in-addr.arpa", "dc"),
+	one.publish(meshtypes.Names{Hosts: hosts("nas 10.1.0.5 pc 10.1.0.7")})
+	uni.publish(meshtypes.Names{})
+	two.publish(meshtypes.Names{BackupServers: newServer(t, soaText("10.in-addr.arpa", "dc"),
 		"7.0.1.10.in-addr.arpa. PTR pc.corp.example.", "7.0.3.10.in-addr.arpa. PTR foreign.corp.example.").at})
 	for _, g := range m.gateways {
 		g.want(lan, "10.1.0.7 PTR", "NOERROR pc.corp.example.")
@@ -141,7 +143,7 @@ func TestServerWithoutEDNSOrWithoutTheZoneOfTheSite(t *testing.T) {
 	m := newMesh(t)
 	one := m.granted("one", 1)
 	own := newServer(t, "pc.two.planet.internal. A 10.2.0.5")
-	m.granted("two", 2).publish(Settings{Servers: own.at})
+	m.granted("two", 2).publish(meshtypes.Names{BackupServers: own.at})
 	own.noEDNS.Store(true)
 	one.want(lan, "pc.two.planet.internal A", "NOERROR 10.2.0.5")
 	own.rcode.Store(dns.RcodeRefused)

@@ -12,6 +12,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // The field Names of a gateway's record is the digest of the gateway's zone, or zero if the zone is empty. A fetched
@@ -132,14 +133,14 @@ func (s *Service) fetch(ctx context.Context, r *record.Record) {
 
 // hosts yields the names of a gateway. First come the hosts of its zone, without the addresses that the gateway does not
 // hold. Then comes the gateway's own name, with its overlay address and with the address in its certificate, if any.
-func (g source) hosts(yield func(Host) bool) {
+func (g source) hosts(yield func(meshtypes.HostName) bool) {
 	c := g.Chain.Certificate
 	for _, h := range g.zone.Hosts {
 		if holds(g.Record, h.Addr) && !yield(h) {
 			return
 		}
 	}
-	if yield(Host{c.Gateway, g.Overlay}) && c.Address.IsValid() {
-		yield(Host{c.Gateway, c.Address.Addr()})
+	if yield(meshtypes.HostName{Name: c.Gateway, Addr: g.Overlay}) && c.Address.IsValid() {
+		yield(meshtypes.HostName{Name: c.Gateway, Addr: c.Address.Addr()})
 	}
 }

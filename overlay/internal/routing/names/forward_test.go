@@ -22,6 +22,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state/statetest"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // server is a DNS server on loopback that follows the CNAME records that it has.
@@ -108,9 +109,9 @@ func (g *gateway) wantFinding(want string) {
 func TestGrantedDomainsAndAliases(t *testing.T) {
 	m := newMesh(t)
 	one, two, three := m.granted("one", 1), m.granted("two", 2, "corp.example"), m.granted("three", 3, "lab.corp.example")
-	one.publish(Settings{Hosts: hosts("nas 10.1.0.5"), Upstream: newServer(t, "cdn.example.net. A 198.51.100.7").at})
-	three.publish(Settings{Servers: newServer(t, "pc.lab.corp.example. A 10.3.0.5").at})
-	two.publish(Settings{Hosts: hosts("listed 10.2.0.7"), Servers: newServer(t,
+	one.publish(meshtypes.Names{Hosts: hosts("nas 10.1.0.5"), Upstream: newServer(t, "cdn.example.net. A 198.51.100.7").at})
+	three.publish(meshtypes.Names{BackupServers: newServer(t, "pc.lab.corp.example. A 10.3.0.5").at})
+	two.publish(meshtypes.Names{Hosts: hosts("listed 10.2.0.7"), BackupServers: newServer(t,
 		"dc.two.planet.internal. CNAME dc.corp.example.", "dc.corp.example. A 10.2.0.10",
 		"www.corp.example. A 203.0.113.80", "_ldap._tcp.corp.example. SRV 0 0 389 dc.corp.example.",
 		"files.two.planet.internal. CNAME nas.one.planet.internal.", "nas.one.planet.internal. A 10.2.0.66",
@@ -154,7 +155,7 @@ func TestGrantedDomainsAndAliases(t *testing.T) {
 	if got := fmt.Sprint(one.Domains(), three.Domains()); got != "[corp.example lab.corp.example] [corp.example]" {
 		t.Errorf("domains of other sites: %s", got)
 	}
-	three.publish(Settings{})
+	three.publish(meshtypes.Names{})
 	one.want(lan, "other.lab.corp.example A", "SERVFAIL")
 	three.wantFinding("set dns.server")
 }
@@ -164,8 +165,8 @@ func TestBoundaryAppliesToDomains(t *testing.T) {
 	one, two := m.granted("one", 1), m.granted("two", 2, "corp.example", "office.lan")
 	m.ca.Organisation("uni")
 	uni := m.granted("uni", 3, "dc.corp.example", "home.lan", "uni.example", "uni.internal")
-	two.publish(Settings{Servers: newServer(t, "dc.corp.example. A 10.2.0.10").at})
-	uni.publish(Settings{Servers: newServer(t, "dc.corp.example. A 10.3.0.66").at})
+	two.publish(meshtypes.Names{BackupServers: newServer(t, "dc.corp.example. A 10.2.0.10").at})
+	uni.publish(meshtypes.Names{BackupServers: newServer(t, "dc.corp.example. A 10.3.0.66").at})
 	one.cfg.ResolverFile = filepath.Join(t.TempDir(), "resolv.conf")
 	if err := os.WriteFile(one.cfg.ResolverFile, []byte("search home.lan\n"), 0o600); err != nil {
 		t.Fatal(err)
@@ -175,16 +176,18 @@ func TestBoundaryAppliesToDomains(t *testing.T) {
 	one.wantFinding("home.lan of organisation uni overlaps home.lan, a search domain of this host; uni.example of organisation uni is a public domain")
 	for _, tc := range []struct {
 		strict bool
-		accept []Import
+		accept []meshtypes.Import
 		want   string
 	}{
 		{false, nil, "[corp.example home.lan office.lan uni.example uni.internal]"},
 		{true, nil, "[office.lan uni.internal]"},
-		{false, []Import{{}}, "[]"},
-		{true, []Import{{"example", "uni"}}, "[dc.corp.example uni.example]"},
-		{true, []Import{{"www.uni.example", ""}, {"office.lan", "uni"}}, "[www.uni.example]"},
-		{false, []Import{{"corp.example", "planet"}, {"dc.corp.example", "uni"}}, "[corp.example dc.corp.example]"},
-		{false, []Import{{"corp.example", ""}}, "[corp.example]"},
+		{false, []meshtypes.Import{{}}, "[]"},
+		{true, []meshtypes.Import{{Domain: "example", From: "uni"}}, "[dc.corp.example uni.example]"},
+		{true, []meshtypes.Import{{Domain: "www.uni.example", From: ""}, {Domain: "office.lan", From: "uni"}}, "[www.uni.example]"},
+		{false, []meshtypes.Import{
+			{Domain: "corp.example", From: "planet"}, {Domain: "dc.corp.example", From: "uni"},
+		}, "[corp.example dc.corp.example]"},
+		{false, []meshtypes.Import{{Domain: "corp.example", From: ""}}, "[corp.example]"},
 	} {
 		one.cfg.Strict = tc.strict
 		if one.SetImports(tc.accept); fmt.Sprint(one.Domains()) != tc.want {
@@ -200,9 +203,9 @@ func TestBoundaryAppliesToDomains(t *testing.T) {
 func TestStrictGatewayServesOnlyListedDomains(t *testing.T) {
 	m := newMesh(t)
 	one, two := m.granted("one", 1), m.granted("two", 2, "corp.example")
-	settings := Settings{Servers: newServer(t, "dc.corp.example. A 10.2.0.10").at, Domains: []string{"other.example"}}
+	settings := meshtypes.Names{BackupServers: newServer(t, "dc.corp.example. A 10.2.0.10").at, Domains: []string{"other.example"}}
 	two.cfg.Strict = true
-	two.publish(Settings{Servers: settings.Servers})
+	two.publish(meshtypes.Names{BackupServers: settings.BackupServers})
 	one.want(lan, "dc.corp.example A", "SERVFAIL")
 	two.wantFinding("list the domain in dns.domains")
 	two.publish(settings)
@@ -220,7 +223,7 @@ func TestOtherNamesAreOnlyForClientsAtTheSite(t *testing.T) {
 	for _, client := range []string{lan, "127.0.0.1", container} { // without any upstream server
 		one.want(client, "www.example.org A", "REFUSED")
 	}
-	one.publish(Settings{Hosts: hosts("nas 10.1.0.5"), Upstream: append(closedPort(t), upstream.at...)})
+	one.publish(meshtypes.Names{Hosts: hosts("nas 10.1.0.5"), Upstream: append(closedPort(t), upstream.at...)})
 	for _, client := range []string{"10.2.0.9", "192.0.2.1"} {
 		one.want(client, "www.example.org A", "REFUSED")
 	}
@@ -237,7 +240,7 @@ func TestOtherNamesAreOnlyForClientsAtTheSite(t *testing.T) {
 	one.want("10.2.0.9", "www.example.org A", "REFUSED") // although it is cached
 	one.want(phone, "evil.example.org A", "NOERROR nas.one.planet.internal. 10.1.0.5")
 
-	one.publish(Settings{Upstream: closedPort(t)})
+	one.publish(meshtypes.Names{Upstream: closedPort(t)})
 	one.want(phone, "www.example.org A", "SERVFAIL")
 	if !one.checkServers(t.Context()) || one.Report.Counters()["dns.upstream-failed"] != 1 {
 		t.Errorf("the failure is not reported: %v", one.Report.Counters())
@@ -283,8 +286,8 @@ func TestExitNodeResolvesOtherNamesOrNobodyDoes(t *testing.T) {
 			m.attachPhone()
 			one, two, local := m.granted("one", 1), m.granted("two", 2, tc.roles...), newServer(t)
 			one.cfg.ExitNode, two.cfg.OfferExit, two.down = tc.exit, tc.offers, tc.down
-			one.publish(Settings{Upstream: local.at})
-			two.publish(Settings{Upstream: newServer(t, "www.example.org. A 198.51.100.7").at})
+			one.publish(meshtypes.Names{Upstream: local.at})
+			two.publish(meshtypes.Names{Upstream: newServer(t, "www.example.org. A 198.51.100.7").at})
 			one.want(lan, "www.example.org A", tc.want)
 			one.want(phone, "www.example.org A", tc.want)
 			one.want("10.2.0.9", "www.example.org A", "REFUSED")
@@ -303,10 +306,10 @@ func TestExitNodeRevealsOnlyThePublicDNSToPermittedMembers(t *testing.T) {
 	m := newMesh(t)
 	one, two, three := m.granted("one", 1), m.granted("two", 2, "exit", "corp.example"), m.granted("three", 3)
 	one.cfg.ExitNode, three.cfg.ExitNode, two.cfg.OfferExit, two.cfg.Strict, m.offline = "two", "two", true, true, "three"
-	one.SetImports([]Import{{}})
-	one.publish(Settings{})
-	three.publish(Settings{})
-	two.publish(Settings{Upstream: newServer(t,
+	one.SetImports([]meshtypes.Import{{}})
+	one.publish(meshtypes.Names{})
+	three.publish(meshtypes.Names{})
+	two.publish(meshtypes.Names{Upstream: newServer(t,
 		"www.example.org. A 198.51.100.7", "www.example.org. A 192.168.99.2", "www.example.org. AAAA fd99::2", "www.example.org. HTTPS 1 . ipv4hint=192.168.99.2",
 		"alias.example.org. CNAME dc.corp.example.", "dc.corp.example. TXT secret", "vault.lan. TXT secret", "listed.example.org. A 127.0.0.2",
 		"git.example.org. A 10.1.0.5", "git.example.org. A 10.2.0.5", "git.example.org. A 10.3.0.5", "git.example.org. A "+deniedHost,
@@ -346,7 +349,7 @@ func TestQueriesShareAStreamAndATCPConnection(t *testing.T) {
 		}
 	}
 	own.before.Store(&hold)
-	two.publish(Settings{Servers: own.at})
+	two.publish(meshtypes.Names{BackupServers: own.at})
 	udp, tcp := mustListen(t)
 	go func() { _ = one.Serve(t.Context(), udp, tcp) }()
 	conn := statetest.Must(dns.Dial("tcp", tcp.Addr().String()))
@@ -373,11 +376,11 @@ func TestQueriesShareAStreamAndATCPConnection(t *testing.T) {
 func TestSilentServerIsAFinding(t *testing.T) {
 	one := newMesh(t).granted("one", 1)
 	working := newServer(t, "pc.one.planet.internal. A 10.1.0.5").at
-	one.publish(Settings{Servers: append(closedPort(t), working...)})
+	one.publish(meshtypes.Names{BackupServers: append(closedPort(t), working...)})
 	one.want(lan, "pc.one.planet.internal A", "NOERROR 10.1.0.5")
 	one.checkServers(t.Context())
 	one.wantFinding("does not answer queries of this gateway")
-	if one.publish(Settings{Servers: working}); one.checkServers(t.Context()) || len(one.Report.Findings()) > 0 {
+	if one.publish(meshtypes.Names{BackupServers: working}); one.checkServers(t.Context()) || len(one.Report.Findings()) > 0 {
 		t.Errorf("findings %v", one.Report.Findings())
 	}
 }

@@ -12,16 +12,10 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
-// ServerStatus is overlay.DNSServerStatus, which documents the fields.
-type ServerStatus struct {
-	Addr  netip.AddrPort
-	Zone  string
-	State string
-}
-
-// The values of ServerStatus.State.
+// The values of DNSServerStatus.State.
 const (
 	stateUnknown  = "unknown"
 	stateUp       = "up"
@@ -41,7 +35,7 @@ type probeTarget struct {
 // with the zone of the site.
 func (s *Service) probeTargets() (targets []probeTarget) {
 	domains := s.servedDomains()
-	for _, server := range s.currentSettings().Servers {
+	for _, server := range serversOf(s.currentSettings()) {
 		for _, domain := range domains {
 			targets = append(targets, probeTarget{server, domain, domain})
 		}
@@ -53,7 +47,7 @@ func (s *Service) probeTargets() (targets []probeTarget) {
 }
 
 // Servers returns the results of the last probes of this site's DNS servers.
-func (s *Service) Servers() (servers []ServerStatus) {
+func (s *Service) Servers() (servers []meshtypes.DNSServerStatus) {
 	targets := s.probeTargets()
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -62,7 +56,7 @@ func (s *Service) Servers() (servers []ServerStatus) {
 		if !ok {
 			state = stateUnknown
 		}
-		servers = append(servers, ServerStatus{t.server, strings.TrimSuffix(t.zone, "."), state})
+		servers = append(servers, meshtypes.DNSServerStatus{Addr: t.server, Zone: strings.TrimSuffix(t.zone, "."), State: state})
 	}
 	return servers
 }

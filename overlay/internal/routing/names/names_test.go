@@ -18,7 +18,6 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/stream"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
-	"github.com/planetmesh/planetmesh/overlay/internal/model/netmap"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
@@ -26,6 +25,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi/peerapitest"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers/peerstest"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state/statetest"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // mesh is gateways whose peer APIs are connected in memory.
@@ -54,11 +54,11 @@ func newMesh(t *testing.T) *mesh {
 	return &mesh{t: t, ca: statetest.NewCA(), network: make(peerapitest.Network)}
 }
 
-func (m *mesh) add(name, site, prefix string, mapping ...netmap.Entry) *gateway {
+func (m *mesh) add(name, site, prefix string, mapping ...meshtypes.PrefixMapping) *gateway {
 	return m.open(m.ca.Gateway(name, site, prefix), mapping...)
 }
 
-func (m *mesh) open(member *statetest.Gateway, mapping ...netmap.Entry) *gateway {
+func (m *mesh) open(member *statetest.Gateway, mapping ...meshtypes.PrefixMapping) *gateway {
 	g := &gateway{Local: peerstest.Open(m.ca, member), mesh: m}
 	api := m.network.Add(m.t.Context(), g.Self, g.Report, func(ctx context.Context, from trust.GatewayID, req peerapi.Request, resp *peerapi.Response) error {
 		g.requests.Add(1)
@@ -117,14 +117,14 @@ func (*mesh) Routes() []netip.Prefix { return nil }
 func (m *mesh) Site() *site.Model    { return &m.model }
 
 // hosts reads pairs of a name and an address.
-func hosts(text string) (out []Host) {
+func hosts(text string) (out []meshtypes.HostName) {
 	for pair := range slices.Chunk(strings.Fields(text), 2) {
-		out = append(out, Host{pair[0], netip.MustParseAddr(pair[1])})
+		out = append(out, meshtypes.HostName{Name: pair[0], Addr: netip.MustParseAddr(pair[1])})
 	}
 	return out
 }
 
-func (g *gateway) publish(s Settings) {
+func (g *gateway) publish(s meshtypes.Names) {
 	g.Set(s)
 	g.announce(g.Digest())
 }
@@ -160,8 +160,8 @@ const lan = "10.1.0.9" // a client at site one
 func TestAnswers(t *testing.T) {
 	m := newMesh(t)
 	one, two := m.add("gw-one", "one", "10.1.0.0/16"), m.add("gw-two", "two", "10.2.0.0/16")
-	one.publish(Settings{Hosts: hosts("pc 10.1.0.9")})
-	two.publish(Settings{Gateway: true, Hosts: hosts("nas.lan 10.2.0.5 nas 10.2.0.5 nas 10.2.0.6 db.two.planet.internal 10.2.0.7")})
+	one.publish(meshtypes.Names{Hosts: hosts("pc 10.1.0.9")})
+	two.publish(meshtypes.Names{Gateway: true, Hosts: hosts("nas.lan 10.2.0.5 nas 10.2.0.5 nas 10.2.0.6 db.two.planet.internal 10.2.0.7")})
 	for question, want := range map[string]string{
 		"NAS.Two.planet.internal A":                "NOERROR 10.2.0.5 10.2.0.6",
 		"db.two.planet.internal A":                 "NOERROR 10.2.0.7",
@@ -201,8 +201,8 @@ func TestSiteCannotNameWhatIsAnothers(t *testing.T) {
 	m := newMesh(t)
 	one, two := m.add("gw-one", "one", "10.1.0.0/16"), m.add("gw-two", "two", "10.2.0.0/16")
 	bad, dotted := m.add("gw-bad", "bad", "10.3.0.0/16"), m.add("gw-dot", "nas.two", "10.4.0.0/16")
-	two.publish(Settings{Hosts: hosts("www.nas 10.2.0.5")})
-	dotted.publish(Settings{Hosts: hosts("www 10.4.0.5")})
+	two.publish(meshtypes.Names{Hosts: hosts("www.nas 10.2.0.5")})
+	dotted.publish(meshtypes.Names{Hosts: hosts("www 10.4.0.5")})
 	z := newZone(hosts("db.two.planet.internal 10.3.0.5 bank 10.2.0.9 outside 192.0.2.1"), false)
 	bad.forged = z.raw
 	bad.announce(z.digest)
@@ -216,7 +216,7 @@ func TestSiteCannotNameWhatIsAnothers(t *testing.T) {
 	} {
 		one.want(lan, question, want)
 	}
-	bad.Set(Settings{Hosts: z.Hosts})
+	bad.Set(meshtypes.Names{Hosts: z.Hosts})
 	if n, warnings := bad.PublishedCount(), fmt.Sprint(bad.Report.Warnings()); n != 0 ||
 		!strings.Contains(warnings, "10.2.0.9 of bank is not within") {
 		t.Errorf("%d names are published, with the warnings %s", n, warnings)
@@ -250,7 +250,7 @@ func TestNamesFollowChangesAndOutlastAGateway(t *testing.T) {
 	one, active, standby := m.add("gw-one", "one", "10.1.0.0/16"), m.add("gw-a", "two", "10.2.0.0/16"), m.add("gw-b", "two", "10.2.0.0/16")
 	active.down, standby.down = true, true
 	for _, g := range []*gateway{active, standby} {
-		g.publish(Settings{Hosts: hosts("nas 10.2.0.5")})
+		g.publish(meshtypes.Names{Hosts: hosts("nas 10.2.0.5")})
 	}
 	if _, err := one.Lookup(t.Context(), "nas.two.planet.internal"); !errors.Is(err, ErrUnavailable) || !one.List(t.Context())[1].Incomplete {
 		t.Errorf("a site that is down: got %v and %v", err, one.List(t.Context()))
@@ -259,7 +259,7 @@ func TestNamesFollowChangesAndOutlastAGateway(t *testing.T) {
 	one.want(lan, "nas.two.planet.internal A", "NOERROR 10.2.0.5")
 	one.want(lan, "typo.two.planet.internal A", "NXDOMAIN")
 	for _, g := range []*gateway{active, standby} {
-		g.publish(Settings{Hosts: hosts("nas 10.2.0.6")})
+		g.publish(meshtypes.Names{Hosts: hosts("nas 10.2.0.6")})
 	}
 	standby.down = true
 	one.want(lan, "nas.two.planet.internal A", "NOERROR 10.2.0.5")
@@ -268,19 +268,19 @@ func TestNamesFollowChangesAndOutlastAGateway(t *testing.T) {
 	if err := one.Revocations.Merge([][]byte{m.ca.Revoke(standby.Gateway, standby.Self.Certificate().NotAfter)}); err != nil {
 		t.Fatal(err)
 	}
-	active.publish(Settings{})
+	active.publish(meshtypes.Names{})
 	one.want(lan, "nas.two.planet.internal A", "NXDOMAIN")
 }
 
 const container = "172.17.0.2"
 
-var mapped = netmap.Entry{LAN: netip.MustParsePrefix("192.168.1.0/24"), Mesh: netip.MustParsePrefix("10.2.0.0/24")}
+var mapped = meshtypes.PrefixMapping{LAN: netip.MustParsePrefix("192.168.1.0/24"), Mesh: netip.MustParsePrefix("10.2.0.0/24")}
 
 func TestMappedHostHasItsLANAddressOnlyAtItsSite(t *testing.T) {
 	m := newMesh(t)
 	one, two := m.add("gw-one", "one", "10.1.0.0/16"), m.add("gw-two", "two", "10.2.0.0/24", mapped)
-	one.publish(Settings{})
-	two.publish(Settings{Hosts: hosts("nas 192.168.1.5")})
+	one.publish(meshtypes.Names{})
+	two.publish(meshtypes.Names{Hosts: hosts("nas 192.168.1.5")})
 	one.want(lan, "nas.two.planet.internal A", "NOERROR 10.2.0.5")
 	two.want(lan, "nas.two.planet.internal A", "NOERROR 10.2.0.5")
 	two.want(lan, "192.168.1.5 PTR", "REFUSED")
@@ -328,7 +328,7 @@ func TestSitesOwnServerAnswersOnlyForItsZone(t *testing.T) {
 
 	m := newMesh(t)
 	one, two := m.add("gw-one", "one", "10.1.0.0/16"), m.add("gw-two", "two", "10.2.0.0/24", mapped)
-	two.publish(Settings{Servers: []netip.AddrPort{netip.MustParseAddrPort(tcp.Addr().String())}})
+	two.publish(meshtypes.Names{BackupServers: []netip.AddrPort{netip.MustParseAddrPort(tcp.Addr().String())}})
 	one.want(lan, "www.two.planet.internal A", "NOERROR nas.two.planet.internal. 10.2.0.5")
 	two.want("192.168.1.9", "www.two.planet.internal A", "NOERROR nas.two.planet.internal. 192.168.1.5")
 	one.want(lan, "bank.two.planet.internal A", "NOERROR")
@@ -353,11 +353,11 @@ func TestSitesOwnServerAnswersOnlyForItsZone(t *testing.T) {
 
 func TestServeTruncatesOverUDP(t *testing.T) {
 	one := newMesh(t).add("gw-one", "one", "10.1.0.0/16")
-	var many []Host
+	var many []meshtypes.HostName
 	for i := range 200 {
 		many = append(many, hosts(fmt.Sprint("pool 10.1.0.", i))...)
 	}
-	one.Set(Settings{Hosts: many})
+	one.Set(meshtypes.Names{Hosts: many})
 	udp, tcp := mustListen(t)
 	ctx, stop := context.WithCancel(t.Context())
 	ended := make(chan error)
@@ -409,7 +409,7 @@ func FuzzZone(f *testing.F) {
 	f.Add([]byte("5.0.2.10.in-addr.arpa."))
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		parseReverse(string(raw))
-		if z, err := decodeZone(raw, sha256.Sum256(raw)); err == nil && (Settings{Hosts: z.Hosts}).Validate() != nil {
+		if z, err := decodeZone(raw, sha256.Sum256(raw)); err == nil && Validate(meshtypes.Names{Hosts: z.Hosts}) != nil {
 			t.Errorf("accepted %q", raw)
 		}
 	})
@@ -421,7 +421,9 @@ func TestDeniedMemberCannotQueryTheServersOfASite(t *testing.T) {
 	m.denied = one.Self.ID
 	two := m.granted("two", 2, "corp.example")
 	three := m.granted("three", 3)
-	two.publish(Settings{Servers: newServer(t, "dc.corp.example. A 10.2.0.10", "10.0.2.10.in-addr.arpa. PTR dc.corp.example.").at})
+	two.publish(meshtypes.Names{
+		BackupServers: newServer(t, "dc.corp.example. A 10.2.0.10", "10.0.2.10.in-addr.arpa. PTR dc.corp.example.").at,
+	})
 	for name, kind := range map[string]uint16{"dc.corp.example.": dns.TypeA, "10.0.2.10.in-addr.arpa.": dns.TypePTR} {
 		query := new(dns.Msg).SetQuestion(name, kind)
 		query.RecursionDesired = false

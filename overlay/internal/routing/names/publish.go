@@ -14,20 +14,12 @@ import (
 	"github.com/planetmesh/planetmesh/internal/text/textfmt"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
-// Settings are the fields of overlay.Names, which documents them. Hosts have the addresses of the LAN.
-type Settings struct {
-	Hosts    []Host           // the names to publish
-	Gateway  bool             // also publish this gateway's name with its addresses in its LANs
-	Servers  []netip.AddrPort // the DNS servers of this site
-	Domains  []string         // if not empty, the only granted domains that this gateway serves
-	Upstream []netip.AddrPort // the servers for other names; empty: those of the host
-}
-
 // Validate returns the first error in s.
-func (s Settings) Validate() error {
-	for _, server := range slices.Concat(s.Servers, s.Upstream) {
+func Validate(s meshtypes.Names) error {
+	for _, server := range slices.Concat(serversOf(s), s.Upstream) {
 		if a := server.Addr(); !a.IsValid() || a.IsUnspecified() || a.IsMulticast() || server.Port() == 0 {
 			return fmt.Errorf("dns server %v: want the address and port of one host", server)
 		}
@@ -40,10 +32,18 @@ func (s Settings) Validate() error {
 	return checkHosts(s.Hosts)
 }
 
+// serversOf returns the DNS servers of this site, in the order in which they are queried.
+func serversOf(n meshtypes.Names) []netip.AddrPort {
+	if n.Server == (netip.AddrPort{}) {
+		return n.BackupServers
+	}
+	return append([]netip.AddrPort{n.Server}, n.BackupServers...)
+}
+
 // Set replaces the settings, which must be valid. Peers learn of the names with the next record.
-func (s *Service) Set(settings Settings) {
+func (s *Service) Set(settings meshtypes.Names) {
 	settings.Hosts, settings.Domains = slices.Clone(settings.Hosts), slices.Clone(settings.Domains)
-	settings.Servers, settings.Upstream = slices.Clone(settings.Servers), slices.Clone(settings.Upstream)
+	settings.BackupServers, settings.Upstream = slices.Clone(settings.BackupServers), slices.Clone(settings.Upstream)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.settings = settings
@@ -58,7 +58,7 @@ func (s *Service) changedLocked() {
 	s.recheck.Fire()
 }
 
-func (s *Service) currentSettings() Settings {
+func (s *Service) currentSettings() meshtypes.Names {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.settings
@@ -93,7 +93,7 @@ func (s *Service) published() *zone {
 	if s.builtFor == self.Chain.Certificate {
 		return s.own
 	}
-	var hosts []Host
+	var hosts []meshtypes.HostName
 	var omitted []string // the reasons why names are left out
 	for _, h := range s.settings.Hosts {
 		name := strings.TrimSuffix(h.Name, "."+strings.TrimSuffix(s.origin(self), ".")) // relative to the site
@@ -102,13 +102,13 @@ func (s *Service) published() *zone {
 			omitted = append(omitted, name+" is not a name below this site")
 		case !holds(self, addr):
 			omitted = append(omitted, fmt.Sprintf("%v of %s is not within this gateway's grant", addr, name))
-		case !slices.Contains(hosts, Host{name, addr}):
-			hosts = append(hosts, Host{name, addr})
+		case !slices.Contains(hosts, meshtypes.HostName{Name: name, Addr: addr}):
+			hosts = append(hosts, meshtypes.HostName{Name: name, Addr: addr})
 		}
 	}
-	// With Settings.Gateway, this gateway's own name gets its LAN addresses, as far as there is room.
+	// With Names.Gateway, this gateway's own name gets its LAN addresses, as far as there is room.
 	for _, addr := range s.addrs {
-		h := Host{self.Chain.Certificate.Gateway, s.cfg.Map.ToMesh(addr)}
+		h := meshtypes.HostName{Name: self.Chain.Certificate.Gateway, Addr: s.cfg.Map.ToMesh(addr)}
 		if h.Validate() == nil && !slices.Contains(hosts, h) && len(hosts) < MaxHosts {
 			hosts = append(hosts, h)
 		}
@@ -116,7 +116,7 @@ func (s *Service) published() *zone {
 	s.cfg.Report.Set(check.Names,
 		summarise("some names are not published: ", omitted, "correct or remove them; a site names only its own hosts")...)
 	s.recheck.Fire() // a new certificate may have other domains
-	if z := newZone(hosts, len(s.settings.Servers) > 0); z.digest != s.own.digest {
+	if z := newZone(hosts, len(serversOf(s.settings)) > 0); z.digest != s.own.digest {
 		s.own, s.previous = z, s.own
 	}
 	s.builtFor = self.Chain.Certificate

@@ -32,7 +32,6 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
-	"github.com/planetmesh/planetmesh/overlay/internal/model/netmap"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
@@ -40,6 +39,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 const (
@@ -87,10 +87,10 @@ type Config struct {
 	// Find makes the gateways for a site or a DNS name peers of a leaf. Nil for other members.
 	Find func(ctx context.Context, host string)
 
-	Map          netmap.Table
-	Settings     Settings // the initial value of Set
-	Accept       []Import // the initial value of SetImports: the domains of other sites that this gateway accepts
-	ResolverFile string   // the host's resolv.conf(5); empty: none
+	Map          meshtypes.PrefixMap
+	Settings     meshtypes.Names    // the initial value of Set
+	Accept       []meshtypes.Import // the initial value of SetImports: the domains of other sites that this gateway accepts
+	ResolverFile string             // the host's resolv.conf(5); empty: none
 	// As in overlay.Config.
 	Strict, OfferExit bool
 	ExitNode          string
@@ -112,8 +112,8 @@ type Service struct {
 	leakProbe atomic.Pointer[leakProbe] // the latest probe of checkLeak
 
 	mu         sync.Mutex // guards all below
-	settings   Settings
-	accept     []Import
+	settings   meshtypes.Names
+	accept     []meshtypes.Import
 	addrs      []netip.Addr       // this gateway's addresses in its LANs, if they are published
 	builtFor   *trust.Certificate // the certificate for which own was built; nil if own is out of date
 	own        *zone              // the zone that this gateway publishes
@@ -158,7 +158,7 @@ func (s *Service) RunChecks(ctx context.Context) error {
 		}
 		s.checkLeak(ctx, s.leakTargets())
 		// Failed queries fire recheck, so without this pause they could cause a flood of probes.
-		sendsProbes := len(s.currentSettings().Servers) > 0 || s.cfg.ExitNode != ""
+		sendsProbes := len(serversOf(s.currentSettings())) > 0 || s.cfg.ExitNode != ""
 		if sendsProbes && !loop.Sleep(ctx, minCheckInterval) {
 			return nil
 		}

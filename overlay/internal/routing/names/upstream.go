@@ -61,7 +61,7 @@ func (s *Service) askOwnServers(ctx context.Context, q question, answerName stri
 			domain = served
 		}
 	}
-	a := s.askServers(ctx, domain, s.currentSettings().Servers, q)
+	a := s.askServers(ctx, domain, serversOf(s.currentSettings()), q)
 	s.countFailure(ctx, "dns.server-failed", a)
 	a.translate(s.cfg.Map.ToMesh, q.name, answerName)
 	return a

@@ -5,10 +5,8 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"net/netip"
 
-	"github.com/planetmesh/planetmesh/internal/diagnostics/inputerr"
-	"github.com/planetmesh/planetmesh/overlay/internal/model/wire"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 const (
@@ -18,33 +16,17 @@ const (
 	maxZone = 128 << 10
 )
 
-// Host is a name, relative to the zone of its site, with one of its addresses.
-type Host struct {
-	Name string     `json:"name"`
-	Addr netip.Addr `json:"addr"`
-}
-
-// Validate returns an error if h cannot be published.
-func (h Host) Validate() error {
-	if wire.CheckName(h.Name) != nil {
-		return inputerr.Value(fmt.Sprintf("name %.70q", h.Name), "up to 63 lower-case letters, digits and hyphens, in labels joined by dots")
-	}
-	if !h.Addr.IsGlobalUnicast() || h.Addr.Zone() != "" || h.Addr.Is4In6() {
-		return inputerr.Value(fmt.Sprintf("address %.70q of %s", h.Addr, h.Name), "the routable address of one host")
-	}
-	return nil
-}
-
 // zone is what one gateway publishes (docs/dev/protocol.md, section 4). It is immutable. The zero value has no names.
 type zone struct {
-	Hosts  []Host `json:"hosts,omitempty"`
-	Server bool   `json:"server,omitempty"` // the gateway passes queries for names that are not in Hosts to a DNS server of its site
+	Hosts []meshtypes.HostName `json:"hosts,omitempty"`
+	// the gateway passes queries for names that are not in Hosts to a DNS server of its site
+	Server bool `json:"server,omitempty"`
 
 	raw    []byte   // the JSON encoding; nil in a zone that was fetched
 	digest [32]byte // SHA-256 of the encoding; zero for a zone with neither hosts nor a server
 }
 
-func newZone(hosts []Host, server bool) *zone {
+func newZone(hosts []meshtypes.HostName, server bool) *zone {
 	z := &zone{Hosts: hosts, Server: server}
 	if len(hosts) > 0 || server {
 		z.raw, _ = json.Marshal(z) // strings and addresses cannot fail
@@ -70,7 +52,7 @@ func decodeZone(raw []byte, digest [32]byte) (*zone, error) {
 	return z, checkHosts(z.Hosts)
 }
 
-func checkHosts(hosts []Host) error {
+func checkHosts(hosts []meshtypes.HostName) error {
 	if len(hosts) > MaxHosts {
 		return fmt.Errorf("%d names: want at most %d, counting each address of a name", len(hosts), MaxHosts)
 	}

@@ -18,7 +18,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/mtu"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
-	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // errRulesChanged makes apply start its pass again.
@@ -301,12 +301,12 @@ func (c *Reconciler) reportChanges(had, want engine.Desired, added []engine.Peer
 	}
 	for _, r := range want.Routes {
 		at, existed := findRoute(had, r.Prefix)
-		e := telemetry.Event{Kind: telemetry.RouteAdded, Gateway: r.Name, Site: r.Site, Prefix: r.Prefix, Text: r.Why}
+		e := meshtypes.Event{Kind: meshtypes.EventRouteAdded, Gateway: r.Name, Site: r.Site, Prefix: r.Prefix, Text: r.Why}
 		switch {
 		case !existed:
 			report.Log.Info("route added", "route", r.Prefix, "peer", r.Name, "site", r.Site)
 		case had.Routes[at].Peer != r.Peer:
-			e.Kind = telemetry.RouteMoved
+			e.Kind = meshtypes.EventRouteMoved
 			report.Log.Info("route moved", "route", r.Prefix, "peer", r.Name, "site", r.Site)
 		default: // the route has not changed
 			continue
@@ -315,19 +315,19 @@ func (c *Reconciler) reportChanges(had, want engine.Desired, added []engine.Peer
 	}
 	for _, r := range had.Routes {
 		if _, stays := findRoute(want, r.Prefix); !stays {
-			report.Emit(telemetry.Event{Kind: telemetry.RouteRemoved, Gateway: r.Name, Site: r.Site, Prefix: r.Prefix})
+			report.Emit(meshtypes.Event{Kind: meshtypes.EventRouteRemoved, Gateway: r.Name, Site: r.Site, Prefix: r.Prefix})
 			report.Log.Info("route removed", "route", r.Prefix, "peer", r.Name, "site", r.Site)
 		}
 	}
 	for _, conflict := range want.Conflicts {
 		if !slices.Contains(had.Conflicts, conflict) {
-			report.Emit(telemetry.Event{Kind: telemetry.Conflict, Prefix: conflict.Prefix, Gateway: conflict.Loser, Text: conflict.Reason})
+			report.Emit(meshtypes.Event{Kind: meshtypes.EventConflict, Prefix: conflict.Prefix, Gateway: conflict.Loser, Text: conflict.Reason})
 			report.Log.Warn("overlapping grants", "route", conflict.Prefix, "peer", conflict.Loser, "err", conflict.Reason)
 		}
 	}
 	for _, r := range want.Refused {
 		if !slices.Contains(had.Refused, r) {
-			report.Emit(telemetry.Event{Kind: telemetry.Refused, Prefix: r.Prefix, Gateway: r.Name, Text: r.Reason})
+			report.Emit(meshtypes.Event{Kind: meshtypes.EventRefused, Prefix: r.Prefix, Gateway: r.Name, Text: r.Reason})
 			report.Log.Warn("route not installed", "route", r.Prefix, "peer", r.Name, "err", r.Reason)
 		}
 	}

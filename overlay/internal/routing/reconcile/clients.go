@@ -38,7 +38,7 @@ func (c *Reconciler) publishClients(m *site.Model) []finding.Finding {
 	}}
 }
 
-// Unfiltered implements overlay.Mesh.Unfiltered: it reports whether the ACL allows all traffic between two addresses of
+// Unfiltered implements core.Mesh.Unfiltered: it reports whether the ACL allows all traffic between two addresses of
 // this site, in both directions. The result is false before the first pass.
 func (c *Reconciler) Unfiltered(a, b netip.Addr) bool {
 	filter := c.inside.Load()
@@ -65,7 +65,7 @@ func (c *Reconciler) clientFilter(peers []policy.Member) *policy.Filter {
 	return filter
 }
 
-// AwaitCertificates implements overlay.Mesh.AwaitCertificates. It reports whether the ACL names a client certificate of
+// AwaitCertificates implements core.Mesh.AwaitCertificates. It reports whether the ACL names a client certificate of
 // this site. If so, it first waits until a pass has applied the attachments of the last SetAttachments. The rules for a
 // certificate then match the address that its client has just received.
 //

@@ -37,7 +37,7 @@ func (c *Reconciler) exitWarnings(m *site.Model, exit engine.Exit) (found []find
 	// exitNetworks names a LAN by its real addresses, whereas a mapped LAN is granted by its addresses in the mesh.
 	// So the grants are translated before the comparison.
 	grantedMappings := m.Map.Within(m.Self.Granted...)
-	granted := grantedMappings.OnHost(m.Self.Granted)
+	granted := grantedMappings.Behind(m.Self.Granted)
 	for _, p := range m.ExitNetworks {
 		if !slices.ContainsFunc(granted, p.Overlaps) {
 			warn(fmt.Sprintf("%v of exitNetworks does not reach the internet, because that network is not granted to this gateway", p),

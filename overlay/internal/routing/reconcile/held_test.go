@@ -11,10 +11,10 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
-	"github.com/planetmesh/planetmesh/overlay/internal/model/engine"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 func TestGrantIsHeldWhileItsOwnerDoesNotAnnounceIt(t *testing.T) {
@@ -26,7 +26,7 @@ func TestGrantIsHeldWhileItsOwnerDoesNotAnnounceIt(t *testing.T) {
 		{"10.2.0.0/16", "[10.2.0.0/16 10.3.0.0/16]"}, // the sites are of this organisation
 		{"10.3.7.0/24", "[10.2.0.0/16 10.3.0.0/16 10.3.7.0/24]"},
 	} {
-		f.c.SetImports([]engine.Import{{Prefix: netip.MustParsePrefix(tt.accept)}})
+		f.c.SetImports([]meshtypes.Import{{Prefix: netip.MustParsePrefix(tt.accept)}})
 		f.mustHold(t, "accept "+tt.accept, tt.want)
 	}
 }
@@ -54,11 +54,11 @@ func TestPrivatePrefixOfARemovedGatewayStaysUnreachable(t *testing.T) {
 	if got := f.c.Unreachable(); len(got) != 1 || got[0].Site != "three" || got[0].Reason != formerMember {
 		t.Errorf("unreachable: %+v", got)
 	}
-	f.c.SetImports([]engine.Import{{Prefix: netip.MustParsePrefix("198.51.100.0/24")}})
+	f.c.SetImports([]meshtypes.Import{{Prefix: netip.MustParsePrefix("198.51.100.0/24")}})
 	f.mustHold(t, "with an accept list", "[10.2.0.0/16 198.51.100.0/24]")
 	f.c.SetImports(nil)
 	f.Add(f.CA.Gateway("gw-four", "four", "10.3.0.0/16").Record(func(r *record.Record) {
-		r.Routes = []record.Route{{Prefix: netip.MustParsePrefix("10.3.0.0/16")}}
+		r.Routes = []meshtypes.Route{{Prefix: netip.MustParsePrefix("10.3.0.0/16")}}
 	}))
 	f.mustHold(t, "inside the prefix of a new site", "[10.2.0.0/16 10.3.0.0/16]")
 }

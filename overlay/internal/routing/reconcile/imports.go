@@ -12,6 +12,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 	"github.com/planetmesh/planetmesh/internal/text/textfmt"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/engine"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // ResolverFiles name the DNS servers of a Linux host. The second file has the servers behind the stub listener of
@@ -19,7 +20,7 @@ import (
 var ResolverFiles = []string{"/etc/resolv.conf", "/run/systemd/resolve/resolv.conf"}
 
 // SetImports replaces the accept list.
-func (c *Reconciler) SetImports(accept []engine.Import) {
+func (c *Reconciler) SetImports(accept []meshtypes.Import) {
 	c.mu.Lock()
 	c.accept = slices.Clone(accept)
 	c.mu.Unlock()
@@ -38,10 +39,10 @@ func (c *Reconciler) importFilter() engine.ImportFilter {
 	f.Ranges = own.Ranges // strict never refuses the address ranges of this gateway's organisation
 	// The boundary is the part of the document that declares the default verdict and the imports.
 	if b := c.cfg.Policies.Boundary(); b != nil && b.Imports != nil {
-		f.Declared = []engine.Import{} // an empty list accepts no route of another organisation, whereas nil accepts all
+		f.Declared = []meshtypes.Import{} // an empty list accepts no route of another organisation, whereas nil accepts all
 		for _, i := range b.Imports {
 			if i.Prefix.IsValid() {
-				f.Declared = append(f.Declared, engine.Import{Prefix: i.Prefix, From: i.From})
+				f.Declared = append(f.Declared, i)
 			}
 		}
 	}

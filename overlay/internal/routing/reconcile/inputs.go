@@ -167,9 +167,7 @@ func announcement(r *record.Record) engine.Announcement {
 	for _, attached := range r.Attached {
 		a.Attached = append(a.Attached, attached.Prefix)
 	}
-	for _, route := range r.Routes {
-		a.Routes = append(a.Routes, engine.AnnouncedRoute{Prefix: route.Prefix, Priority: route.Priority})
-	}
+	a.Routes = append(a.Routes, r.Routes...)
 	return a
 }
 

@@ -7,12 +7,13 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/engine"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 func TestGatewayInHoldDownIsPreferredToOneThatShutsDown(t *testing.T) {
 	held, steady := trust.GatewayID{1}, trust.GatewayID{2}
-	lan := func(priority uint16) []engine.AnnouncedRoute {
-		return []engine.AnnouncedRoute{{Prefix: netip.MustParsePrefix("10.1.0.0/24"), Priority: priority}}
+	lan := func(priority uint16) []meshtypes.Route {
+		return []meshtypes.Route{{Prefix: netip.MustParsePrefix("10.1.0.0/24"), Priority: priority}}
 	}
 	for _, tt := range []struct {
 		name         string

@@ -9,6 +9,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/engine"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 func TestOnlyTheAcceptedPoolsOfAnIssuerAreRouted(t *testing.T) {
@@ -29,7 +30,7 @@ func TestOnlyTheAcceptedPoolsOfAnIssuerAreRouted(t *testing.T) {
 	}
 	want("by default", pool)
 	f.mustHold(t, "by default", "[10.2.0.0/16 10.200.0.0/16]")
-	f.c.SetImports([]engine.Import{{Prefix: netip.MustParsePrefix("10.2.0.0/16")}})
+	f.c.SetImports([]meshtypes.Import{{Prefix: netip.MustParsePrefix("10.2.0.0/16")}})
 	want("outside the accept list")
 	f.c.SetImports(nil)
 	host.deleted = false

@@ -24,7 +24,6 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/wgdev"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/engine"
-	"github.com/planetmesh/planetmesh/overlay/internal/model/netmap"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
@@ -37,6 +36,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 const (
@@ -85,7 +85,7 @@ type Config struct {
 	// Exports reports whether the site is to learn the routes of the mesh from this gateway. Nil means never.
 	Exports func() bool
 
-	Map              netmap.Table
+	Map              meshtypes.PrefixMap
 	Redistribute     bool           // a routing daemon redistributes the attached prefixes too
 	AttachedPrefixes []netip.Prefix // the initial value of SetAttachedPrefixes
 	SNAT             []netip.Prefix // the initial value of SetSNAT
@@ -93,9 +93,9 @@ type Config struct {
 	ExitNodes        []string       // overlay.Config.ExitNode and ExitFallbacks
 	ExitNetworks     []netip.Prefix // overlay.Config.ExitNetworks
 
-	Accept        []engine.Import // the initial value of SetImports
-	Strict        bool            // overlay.Config.Strict
-	ResolverFiles []string        // in the format of resolv.conf(5)
+	Accept        []meshtypes.Import // the initial value of SetImports
+	Strict        bool               // overlay.Config.Strict
+	ResolverFiles []string           // in the format of resolv.conf(5)
 
 	MTU     int
 	Learn   bool // the gateway announces the routes that routing daemons have learned
@@ -115,9 +115,9 @@ type Reconciler struct {
 	applied atomic.Pointer[applied]    // the state that the device has; never nil
 	site    atomic.Pointer[site.Model] // the result of Site; never nil
 
-	unreachable atomic.Pointer[[]Unreachable] // the result of Unreachable
-	unpublished atomic.Bool                   // the policy has changed, so the next pass ends by triggering the publisher
-	inside      atomic.Pointer[policy.Filter] // the ACL for the connections that stay within the site; Unfiltered reads it
+	unreachable atomic.Pointer[[]meshtypes.UnreachableStatus] // the result of Unreachable
+	unpublished atomic.Bool                                   // the policy has changed, so the next pass ends by triggering the publisher
+	inside      atomic.Pointer[policy.Filter]                 // the ACL for the connections that stay within the site; Unfiltered reads it
 
 	// AwaitCertificates reads these fields.
 	attachmentsSet     atomic.Uint64 // counts the calls of SetAttachments
@@ -138,7 +138,7 @@ type Reconciler struct {
 	attachments      []site.Attachment
 	attachedPrefixes []netip.Prefix
 	snat             []netip.Prefix
-	accept           []engine.Import
+	accept           []meshtypes.Import
 	nextPass         chan struct{} // the channel that NextPass returns; nil while no caller waits
 }
 

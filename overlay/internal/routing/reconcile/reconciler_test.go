@@ -28,7 +28,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state/statetest"
-	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // failingHost records the state that it is given and returns err.
@@ -74,9 +74,9 @@ type fixture struct {
 func newFixture(t *testing.T) *fixture {
 	f := &fixture{Local: peerstest.New(), stub: new(stub), host: &failingHost{Host: statetest.Must(router.Open(router.Config{Virtual: true}))}}
 	f.two = f.Add(f.CA.Gateway("gw-two", "two", "10.2.0.0/16").Record(func(r *record.Record) {
-		r.Routes, r.Capabilities = []record.Route{{Prefix: netip.MustParsePrefix("10.2.0.0/16")}}, record.CarriesData
+		r.Routes, r.Capabilities = []meshtypes.Route{{Prefix: netip.MustParsePrefix("10.2.0.0/16")}}, record.CarriesData
 	}))
-	device, lans := statetest.Must(wgdev.Open(wgdev.Config{Kind: wgdev.None, MTU: 1420})), new(router.LANs)
+	device, lans := statetest.Must(wgdev.Open(wgdev.Config{Kind: meshtypes.DeviceNone, MTU: 1420})), new(router.LANs)
 	t.Cleanup(func() { _ = device.Close() })
 	f.c = New(Config{
 		Self: f.Self, Report: f.Report, Registry: f.Registry, Peers: f.Table, Prober: f.stub, Host: f.host, LANs: lans, Device: device,
@@ -100,7 +100,7 @@ func TestOnlyAValidatedPeerIsConfigured(t *testing.T) {
 	if f.c.HasPeer(f.two.ID) || len(f.c.cfg.Device.Peers()) != 0 || len(f.host.got.Routes) != 0 {
 		t.Errorf("before it answered: device has %v, host %v", f.c.cfg.Device.Peers(), f.host.got.Routes)
 	}
-	events := telemetry.Watch(t.Context(), f.Report, func(e telemetry.Event) telemetry.Kind { return e.Kind })
+	events := f.Report.Watch(t.Context())
 	f.SetPath(f.two.ID, "192.0.2.9:17946", true)
 	f.Table.KeyValidated(f.two.ID, f.two.WireGuard)
 	f.mustApply(t)
@@ -110,15 +110,15 @@ func TestOnlyAValidatedPeerIsConfigured(t *testing.T) {
 	if id, ok := f.c.PeerFor(netip.MustParseAddr("10.2.3.4")); !ok || id != f.two.ID {
 		t.Errorf("an address in its prefix belongs to %v, %v", id, ok)
 	}
-	seen := make(map[telemetry.Kind]int)
+	seen := make(map[meshtypes.EventKind]int)
 	for len(events) > 0 {
-		seen[<-events]++
+		seen[(<-events).Kind]++
 	}
-	if seen[telemetry.RouteAdded] != 1 {
+	if seen[meshtypes.EventRouteAdded] != 1 {
 		t.Errorf("events %v, want one of a new route", seen)
 	}
 
-	f.c.SetImports([]engine.Import{{Prefix: netip.MustParsePrefix("192.168.0.0/16")}})
+	f.c.SetImports([]meshtypes.Import{{Prefix: netip.MustParsePrefix("192.168.0.0/16")}})
 	f.mustApply(t)
 	if got := f.c.Routes(); len(got) != 0 {
 		t.Errorf("routes that the operator does not accept: %v", got)
@@ -234,7 +234,7 @@ func TestHostIsToldWhenCertificatesExpire(t *testing.T) {
 	three := f.CA.Gateway("gw-three", "three", prefix.String())
 	three.Renew(func(c *trust.Certificate) { c.NotAfter = end })
 	r := f.Add(three.Record(func(r *record.Record) {
-		r.Routes, r.Capabilities = []record.Route{{Prefix: prefix}}, record.CarriesData
+		r.Routes, r.Capabilities = []meshtypes.Route{{Prefix: prefix}}, record.CarriesData
 	}))
 	f.SetPath(r.ID, "192.0.2.9:17946", true)
 	f.Table.KeyValidated(r.ID, r.WireGuard)
@@ -294,9 +294,9 @@ func TestDeviceNeverHasAPrefixUnderTheRulesOfAStateWithoutIt(t *testing.T) {
 		device.changed()
 	}
 	for _, imported := range []bool{true, false, true, false} {
-		rules, imports := []policy.Rule{{}}, []engine.Import(nil)
+		rules, imports := []policy.Rule{{}}, []meshtypes.Import(nil)
 		if !imported {
-			rules, imports = nil, []engine.Import{{Prefix: netip.MustParsePrefix("192.168.0.0/16")}}
+			rules, imports = nil, []meshtypes.Import{{Prefix: netip.MustParsePrefix("192.168.0.0/16")}}
 		}
 		f.Policies.SetLocal(rules, false)
 		f.c.SetImports(imports)
@@ -370,7 +370,7 @@ func TestStandbyThatAnswersFirstWaitsForThePreferredGateway(t *testing.T) {
 				f := newFixture(t)
 				lan := netip.MustParsePrefix("10.2.0.0/16")
 				standby := f.Add(f.CA.Gateway("gw-standby", "two", lan.String()).Record(func(r *record.Record) {
-					r.Routes, r.Capabilities = []record.Route{{Prefix: lan, Priority: 20}}, record.CarriesData
+					r.Routes, r.Capabilities = []meshtypes.Route{{Prefix: lan, Priority: 20}}, record.CarriesData
 				}))
 				go func() { _ = f.c.Run(t.Context()) }() // ends with the test, without an error
 				answers := func(r *record.Record) {

@@ -16,7 +16,7 @@ import (
 // Site returns the model of this gateway's site, as of the last pass. It is never nil.
 func (c *Reconciler) Site() *site.Model { return c.site.Load() }
 
-// Known implements overlay.Mesh.KnownPrefixes. It returns the prefixes that the members of this LAN announce or have
+// Known implements core.Mesh.KnownPrefixes. It returns the prefixes that the members of this LAN announce or have
 // attached, and those that the engine has accepted from all other members. This gateway's attached prefixes are left out.
 func (c *Reconciler) Known() []netip.Prefix {
 	d, m := c.Desired(), c.Site()

@@ -10,6 +10,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // All four announce one prefix. The third has no grant for it, the fourth a later one, in another site.
@@ -18,7 +19,9 @@ func TestOnlyAStandbyMaySendFromAPrefixThatMoves(t *testing.T) {
 	in := engine.Inputs{Site: "here", Proven: make(map[trust.GatewayID]bool)}
 	for i, site := range []string{"there", "there", "there", "yonder"} {
 		a := engine.Announcement{
-			ID: trust.GatewayID{byte(i + 1)}, Name: "gw", Site: site, WireGuard: trust.ExchangeKey{byte(i + 1)}, Routes: []engine.AnnouncedRoute{{Prefix: lan}},
+			ID: trust.GatewayID{
+				byte(i + 1),
+			}, Name: "gw", Site: site, WireGuard: trust.ExchangeKey{byte(i + 1)}, Routes: []meshtypes.Route{{Prefix: lan}},
 		}
 		if i != 2 {
 			a.Grants = []engine.Grant{{Prefix: lan, Claim: trust.Claim{Grant: uint64(i)}}}
@@ -62,16 +65,16 @@ func TestOnlyAStandbyMaySendFromAPrefixThatMoves(t *testing.T) {
 }
 
 func TestGatewayInHoldDownDoesNotCountForItsOwnAddress(t *testing.T) {
-	routes := func(texts ...string) (out []engine.AnnouncedRoute) {
+	routes := func(texts ...string) (out []meshtypes.Route) {
 		for _, p := range texts {
-			out = append(out, engine.AnnouncedRoute{Prefix: netip.MustParsePrefix(p)})
+			out = append(out, meshtypes.Route{Prefix: netip.MustParsePrefix(p)})
 		}
 		return out
 	}
 	back, steady := trust.GatewayID{1}, trust.GatewayID{2}
 	for _, tt := range []struct {
 		name   string
-		routes []engine.AnnouncedRoute
+		routes []meshtypes.Route
 		want   bool
 	}{
 		{"its own address", routes("192.168.2.0/24", "192.168.2.252/32"), false},
@@ -86,8 +89,8 @@ func TestGatewayInHoldDownDoesNotCountForItsOwnAddress(t *testing.T) {
 }
 
 func TestGatewayThatReturnsWithItsStandbyIsNotHeldDown(t *testing.T) {
-	lan := []engine.AnnouncedRoute{{Prefix: netip.MustParsePrefix("192.168.2.0/24")}}
-	otherLAN := []engine.AnnouncedRoute{{Prefix: netip.MustParsePrefix("192.168.3.0/24")}}
+	lan := []meshtypes.Route{{Prefix: netip.MustParsePrefix("192.168.2.0/24")}}
+	otherLAN := []meshtypes.Route{{Prefix: netip.MustParsePrefix("192.168.3.0/24")}}
 	all := []engine.Announcement{{Routes: lan}, {Routes: lan}, {Routes: otherLAN}}
 	now := time.Now()
 	for standbyUpFor, want := range map[time.Duration]bool{-time.Second: true, sameOutage: true, sameOutage + 1: false} {

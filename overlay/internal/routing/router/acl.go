@@ -114,7 +114,7 @@ func otherSites(want State, facts hostnet.Facts) (out []netip.Prefix) {
 	if len(attached) == 0 {
 		return nil
 	}
-	local := slices.Concat(attached, want.Announced, want.Site.Map.OnHost(want.Announced))
+	local := slices.Concat(attached, want.Announced, want.Site.Map.Behind(want.Announced))
 	for _, other := range want.Site.Others {
 		local = append(local, other.Connected()...)
 	}

@@ -5,9 +5,9 @@ import (
 	"testing"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
-	"github.com/planetmesh/planetmesh/overlay/internal/model/netmap"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 func TestVerdictOfAConntrackEntryIsPredictedFromItsAddresses(t *testing.T) {
@@ -24,7 +24,7 @@ func TestVerdictOfAConntrackEntryIsPredictedFromItsAddresses(t *testing.T) {
 		Site: &site.Model{
 			Self:        site.Member{Granted: prefixes("10.1.0.0/24")},
 			Attachments: []site.Attachment{{Prefixes: prefixes("10.66.0.7/32")}},
-			Map:         netmap.Table{{LAN: p("192.168.1.0/24"), Mesh: p("10.1.0.0/24")}},
+			Map:         meshtypes.PrefixMap{{LAN: p("192.168.1.0/24"), Mesh: p("10.1.0.0/24")}},
 		},
 	}
 	denies := state.denies(hostnet.Facts{Routes: hostnet.NewRouteTable(hostnet.HostRoute{Prefix: p("10.88.0.0/16"), Interface: "podman0"})})

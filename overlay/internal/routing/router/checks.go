@@ -34,7 +34,7 @@ func (h *kernel) check() {
 	report := h.cfg.Report
 	facts := h.Facts()
 	onHost := *want
-	onHost.Announced = h.mapped(*want).OnHost(want.Announced)
+	onHost.Announced = h.mapped(*want).Behind(want.Announced)
 	c := hostChecks{link: h.cfg.Interface, facts: facts, want: onHost, sysctls: os.DirFS("/proc/sys"), routeTo: hostnet.RouteTo}
 	c.neighbours, _ = facts.Neighbours() // without the neighbours, reversePath tries fewer sources
 	var attached, attachedToMesh []string

@@ -7,22 +7,13 @@ import (
 	"github.com/planetmesh/planetmesh/internal/diagnostics/inputerr"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/fw"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
-)
-
-// DatapathKind is overlay.Datapath, which documents the values.
-type DatapathKind string
-
-// The data paths. Any other value asks for the kernel's WireGuard if that is available.
-const (
-	DatapathKernel      DatapathKind = "kernel"
-	DatapathUserspace   DatapathKind = "userspace"
-	DatapathWireGuardGo DatapathKind = "wireguard-go"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // DatapathConfig is what the choice of data path depends on.
 type DatapathConfig struct {
-	Want      DatapathKind
-	Device    string // overlay.DeviceKind
+	Want      meshtypes.Datapath
+	Device    meshtypes.DeviceKind
 	Interface string
 	MTU       int
 	Owner     string // the gateway's ID, which marks the interface as ours
@@ -35,9 +26,9 @@ type DatapathConfig struct {
 
 // Datapath is the WireGuard implementation of this run.
 type Datapath struct {
-	Kind    DatapathKind // empty without a TUN device
-	Why     string       // the reason for Kind
-	Adopted bool         // the interface of the last run still exists, with its addresses and routes
+	Kind    meshtypes.Datapath // empty without a TUN device
+	Why     string             // the reason for Kind
+	Adopted bool               // the interface of the last run still exists, with its addresses and routes
 
 	link, owner string // DatapathConfig.Interface and Owner, for Undo
 }
@@ -47,18 +38,18 @@ type Datapath struct {
 func ChooseDatapath(cfg DatapathConfig) (Datapath, error) {
 	d := Datapath{link: cfg.Interface, owner: cfg.Owner}
 	if cfg.Device != "tun" || cfg.Simulated {
-		if cfg.Want == DatapathKernel {
+		if cfg.Want == meshtypes.DatapathKernel {
 			return d, fmt.Errorf("datapath kernel: want device tun, not %s", cfg.Device)
 		}
 		return d, nil
 	}
-	d.Kind = DatapathUserspace
+	d.Kind = meshtypes.DatapathUserspace
 	whyNotKernel := errors.New("default") // nil once the kernel's interface exists
 	d.Adopted = cfg.Inherited
 	switch {
-	case cfg.Want == DatapathUserspace: // the values above apply
-	case cfg.Want == DatapathWireGuardGo:
-		d.Kind = DatapathWireGuardGo
+	case cfg.Want == meshtypes.DatapathUserspace: // the values above apply
+	case cfg.Want == meshtypes.DatapathWireGuardGo:
+		d.Kind = meshtypes.DatapathWireGuardGo
 		whyNotKernel = errors.New("configured")
 	case cfg.Inherited:
 		whyNotKernel = errors.New("the TUN device of the previous process was taken over")
@@ -67,10 +58,10 @@ func ChooseDatapath(cfg DatapathConfig) (Datapath, error) {
 	}
 	switch {
 	case whyNotKernel == nil:
-		d.Kind = DatapathKernel
+		d.Kind = meshtypes.DatapathKernel
 		d.Why = "the kernel has WireGuard"
 		return d, nil
-	case cfg.Want == DatapathKernel:
+	case cfg.Want == meshtypes.DatapathKernel:
 		return d, inputerr.KernelDatapath.Errorf("datapath kernel: %w", whyNotKernel)
 	}
 	d.Why = whyNotKernel.Error()
@@ -79,7 +70,7 @@ func ChooseDatapath(cfg DatapathConfig) (Datapath, error) {
 
 // Undo deletes the interface if ChooseDatapath created it. It is for a start that fails.
 func (d Datapath) Undo() error {
-	if d.Kind != DatapathKernel || d.Adopted {
+	if d.Kind != meshtypes.DatapathKernel || d.Adopted {
 		return nil
 	}
 	return hostnet.RemoveWireGuard(d.link, d.owner)

@@ -29,7 +29,7 @@ import (
 // granted mappings.
 func (h *kernel) egressRules(want State, onHost hostnet.Facts, inSite siteRoutes, meshSides []netip.Prefix) fw.Egress {
 	facts := withoutAttached(onHost, want.Site.Attachments)
-	announced := h.mapped(want).OnHost(want.Announced)
+	announced := h.mapped(want).Behind(want.Announced)
 	e := fw.Egress{Uplinks: h.uplinksSeen(facts), Ports: h.udpPorts()}
 	// Mesh has the destinations that must stay off the uplinks: the prefixes of other sites, the attached prefixes, and the
 	// mesh side of the mapped LANs. Own has the LANs, to which decrypted packets go.

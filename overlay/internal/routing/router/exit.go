@@ -29,7 +29,7 @@ func (h *kernel) exitRules(want State, onHost hostnet.Facts) (exit fw.Exit, clie
 	}
 	// enableForwarding changes nothing on the host. It only fills lans.Forward with the LAN interfaces.
 	lans := hostnet.Desired{LAN: want.LAN}
-	enableForwarding(&lans, onHost, h.mapped(want).OnHost(want.Announced))
+	enableForwarding(&lans, onHost, h.mapped(want).Behind(want.Announced))
 	if client.Enabled {
 		routing := h.exitRouting(want, onHost)
 		client.Senders = senderPrefixes(routing.Senders)
@@ -90,7 +90,7 @@ func senderPrefixes(senders []hostnet.Sender) (prefixes []netip.Prefix) {
 // grantedOnHost returns this gateway's grants, with each mapped prefix replaced by the prefix of its LAN.
 func (h *kernel) grantedOnHost(want State) []netip.Prefix {
 	granted := want.Site.Self.Granted
-	return h.cfg.Map.Within(granted...).OnHost(granted)
+	return h.cfg.Map.Within(granted...).Behind(granted)
 }
 
 // enableExit adds to d the sysctls that the rules of exitRules need. families are those that the gateway offers as an exit,
@@ -128,7 +128,7 @@ func (h *kernel) exitRouting(want State, onHost hostnet.Facts) (e hostnet.Exit) 
 		}
 	}
 	// local are the destinations that keep following the routes of the host.
-	local := slices.Concat(site.Special, want.Site.HostRouted, h.mapped(want).OnHost(want.Announced), want.attachedSources())
+	local := slices.Concat(site.Special, want.Site.HostRouted, h.mapped(want).Behind(want.Announced), want.attachedSources())
 	for _, i := range facts.Interfaces {
 		if ipv4ByPrefix, isLAN := hasIPv4[i.Name]; isLAN { // select all IPv6 of a LAN, and all IPv4 if no prefix selects it
 			e.Senders = append(e.Senders, hostnet.Sender{From: everywhere[1], Link: i.Name})

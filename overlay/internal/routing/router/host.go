@@ -8,13 +8,12 @@ import (
 
 	"github.com/planetmesh/planetmesh/overlay/internal/host/fw"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
-	"github.com/planetmesh/planetmesh/overlay/internal/model/netmap"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
-	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/fdset"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // ErrUnsupported is overlay.ErrUnsupported.
@@ -52,7 +51,7 @@ type Host interface {
 	LANAddresses(announced []netip.Prefix) []netip.Addr
 
 	// WithOwnAddresses adds to the announced routes the host routes that a standby gateway needs (standby.go).
-	WithOwnAddresses(announced []record.Route) []record.Route
+	WithOwnAddresses(announced []meshtypes.Route) []meshtypes.Route
 	// WithdrawOwnAddresses drops those host routes until the next Apply.
 	WithdrawOwnAddresses()
 
@@ -150,7 +149,7 @@ type Config struct {
 	Interface  string              // its name
 	Dir        string              // the state directory, for the journals; empty if the store is not a directory
 	KeepHost   bool                // leave sysctls and nftables alone
-	Map        netmap.Table        // translated where its mesh side is announced
+	Map        meshtypes.PrefixMap // translated where its mesh side is announced
 	Distance   uint8               // hostnet.Config.Distance
 	Adopt      bool                // Datapath.Adopted: the configuration of the last run stays until Apply replaces it
 	Files      *fdset.Set          // keeps the ACL's table across a takeover; may be nil

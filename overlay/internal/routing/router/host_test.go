@@ -6,13 +6,14 @@ import (
 	"testing"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 func TestImpossibleDatapathIsRefused(t *testing.T) {
 	for want, cfg := range map[string]DatapathConfig{
-		"want device tun":    {Device: "netstack", Want: DatapathKernel},
-		"keepHost":           {Device: "tun", Want: DatapathKernel, KeepHost: true, Interface: "pm-none"},
-		"network of its own": {Device: "tun", Want: DatapathKernel, Virtual: true, Interface: "pm-none"},
+		"want device tun":    {Device: "netstack", Want: meshtypes.DatapathKernel},
+		"keepHost":           {Device: "tun", Want: meshtypes.DatapathKernel, KeepHost: true, Interface: "pm-none"},
+		"network of its own": {Device: "tun", Want: meshtypes.DatapathKernel, Virtual: true, Interface: "pm-none"},
 	} {
 		if _, err := ChooseDatapath(cfg); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("got %v, want an error with %q", err, want)
@@ -22,7 +23,7 @@ func TestImpossibleDatapathIsRefused(t *testing.T) {
 
 func TestAutomaticDatapathSaysWhyItIsUserspace(t *testing.T) {
 	d, err := ChooseDatapath(DatapathConfig{Device: "tun", Want: "auto", KeepHost: true, Interface: "pm-none", Owner: "gateway"})
-	if err != nil || d.Kind != DatapathUserspace || !strings.Contains(d.Why, "keepHost") {
+	if err != nil || d.Kind != meshtypes.DatapathUserspace || !strings.Contains(d.Why, "keepHost") {
 		t.Errorf("got %v, %v", d, err)
 	}
 }

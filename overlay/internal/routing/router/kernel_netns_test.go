@@ -16,11 +16,11 @@ import (
 	"github.com/planetmesh/planetmesh/lab/netlab"
 	"github.com/planetmesh/planetmesh/lab/netlab/netlabtest"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
-	"github.com/planetmesh/planetmesh/overlay/internal/model/netmap"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers/peerstest"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // alone is the Port and the Listener of a gateway without peers.
@@ -78,8 +78,8 @@ func followsDefaultRoute(addr string) bool {
 }
 
 func TestMappedPrefixNeverFollowsTheDefaultRoute(t *testing.T) {
-	mapped := netmap.Entry{LAN: netip.MustParsePrefix("10.1.0.0/24"), Mesh: netip.MustParsePrefix("10.200.1.0/24")}
-	onGateway(t, Config{Map: netmap.Table{mapped}}, func(h Host, want State) (err error) {
+	mapped := meshtypes.PrefixMapping{LAN: netip.MustParsePrefix("10.1.0.0/24"), Mesh: netip.MustParsePrefix("10.200.1.0/24")}
+	onGateway(t, Config{Map: meshtypes.PrefixMap{mapped}}, func(h Host, want State) (err error) {
 		want.Site.Self.Granted = []netip.Prefix{mapped.Mesh}
 		for _, want.Announced = range [][]netip.Prefix{{mapped.Mesh}, nil} {
 			if err = errors.Join(err, h.Apply(t.Context(), want)); followsDefaultRoute("10.200.1.5") {

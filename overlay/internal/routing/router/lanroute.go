@@ -7,7 +7,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
-	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // MaxLANRoutes allows one /24 per node for a /14 of pod addresses.
@@ -27,7 +27,7 @@ func ValidateLANRoutes(routes []hostnet.LANRoute, granted []netip.Prefix) error 
 		case seen[r.Prefix]:
 			err = fmt.Errorf("lan route %v: given twice", r.Prefix)
 		case !cidr.CoveredBy(r.Prefix, granted):
-			err = &state.GrantError{Prefix: r.Prefix, Granted: granted}
+			err = &meshtypes.GrantError{Prefix: r.Prefix, Granted: granted}
 		}
 		seen[r.Prefix] = true
 		errs = append(errs, err)

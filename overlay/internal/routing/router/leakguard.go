@@ -33,7 +33,7 @@ func (h *kernel) setUnreachable(facts hostnet.Facts, want State, attached []neti
 	if changed {
 		h.cfg.Listener.AnnouncementChanged()
 	}
-	lost = h.mapped(want).OnHost(lost)
+	lost = h.mapped(want).Behind(lost)
 	// No route leads to a mapped prefix. Conntrack still translates replies to that prefix after it is withdrawn.
 	for _, e := range h.cfg.Map.Within(want.Site.Self.Granted...) {
 		lost = append(lost, e.Mesh)

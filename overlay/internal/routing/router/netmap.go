@@ -8,15 +8,15 @@ import (
 	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
-	"github.com/planetmesh/planetmesh/overlay/internal/model/netmap"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // mapped returns the parts of Config.Map that are in effect, because their mesh side is announced.
-func (h *kernel) mapped(want State) netmap.Table { return h.cfg.Map.Within(want.Announced...) }
+func (h *kernel) mapped(want State) meshtypes.PrefixMap { return h.cfg.Map.Within(want.Announced...) }
 
 // withMapped returns the facts as the mesh sees them: interfaces also have the mapped form of their addresses, and
 // lead to the mapped prefixes. Code that looks up an announced prefix in the result then works for mapped LANs too.
-func withMapped(facts hostnet.Facts, table netmap.Table) hostnet.Facts {
+func withMapped(facts hostnet.Facts, table meshtypes.PrefixMap) hostnet.Facts {
 	if len(table) == 0 {
 		return facts
 	}
@@ -40,7 +40,7 @@ func withMapped(facts hostnet.Facts, table netmap.Table) hostnet.Facts {
 }
 
 // mapWarnings finds entries that are not announced, and ACL rules that name a mapped LAN and so never match.
-func mapWarnings(table netmap.Table, want State) (found []finding.Finding) {
+func mapWarnings(table meshtypes.PrefixMap, want State) (found []finding.Finding) {
 	for _, e := range table {
 		if !slices.ContainsFunc(want.Announced, e.Mesh.Overlaps) {
 			found = append(found, finding.Finding{

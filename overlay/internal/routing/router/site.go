@@ -11,7 +11,7 @@ import (
 
 func (h *kernel) LANAddresses(announced []netip.Prefix) (out []netip.Addr) {
 	facts := withoutAttached(h.Facts(), h.attachments())
-	lans := h.cfg.Map.Within(announced...).OnHost(announced) // a mapped prefix is replaced by its real addresses
+	lans := h.cfg.Map.Within(announced...).Behind(announced) // a mapped prefix is replaced by its real addresses
 	for _, p := range lans {
 		if a := ownAddress(facts, p); a.IsValid() && !slices.Contains(out, a) {
 			out = append(out, a)
@@ -37,7 +37,7 @@ type siteRoutes struct {
 // onHost are the facts without the mapping.
 func routeSite(want State, onHost hostnet.Facts) (s siteRoutes) {
 	m := want.Site
-	lans := m.Map.Within(m.Self.Announced...).OnHost(m.Self.Announced) // the announced prefixes, with their real addresses
+	lans := m.Map.Within(m.Self.Announced...).Behind(m.Self.Announced) // the announced prefixes, with their real addresses
 	taken := m.Self.Connected()                                        // the prefixes that have a route already
 	for _, r := range want.LAN {
 		taken = append(taken, r.Prefix)

@@ -10,7 +10,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/host/fw"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
-	"github.com/planetmesh/planetmesh/overlay/internal/model/netmap"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // Other sites accept only source addresses that this gateway announces. So the packets of the host's own programs and
@@ -76,7 +76,7 @@ func ownSources(facts hostnet.Facts, announced []netip.Prefix) (v4, v6 netip.Add
 //     kernel picks the newest (__ip_dev_find).
 //  3. The network address of a prefix in which this host has no address.
 //  4. A copy of this host's address, as with a /31 (RFC 3021) or /32.
-func overlaySource(facts hostnet.Facts, mapped netmap.Table, announced []netip.Prefix) netip.Addr {
+func overlaySource(facts hostnet.Facts, mapped meshtypes.PrefixMap, announced []netip.Prefix) netip.Addr {
 	networks := slices.DeleteFunc(slices.Clone(announced), func(p netip.Prefix) bool { return !isIPv4Network(p) })
 	subnets := connectedIPv4(facts)
 	// Choice 1.

@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
-	"github.com/planetmesh/planetmesh/overlay/internal/model/netmap"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 func TestOverlayInterfaceHasAnAddressThatOthersAcceptAndNoHostHas(t *testing.T) {
@@ -65,9 +65,9 @@ func TestOverlayInterfaceDoesNotTakeTheAddressOfAHost(t *testing.T) {
 		if tt.route != "" {
 			facts.Routes = hostnet.NewRouteTable(hostnet.HostRoute{Prefix: netip.MustParsePrefix(tt.route), Interface: "eth1"})
 		}
-		var mapped netmap.Table
+		var mapped meshtypes.PrefixMap
 		if tt.mappedLAN != "" {
-			mapped = netmap.Table{{LAN: netip.MustParsePrefix(tt.mappedLAN), Mesh: announced[0]}}
+			mapped = meshtypes.PrefixMap{{LAN: netip.MustParsePrefix(tt.mappedLAN), Mesh: announced[0]}}
 		}
 		want, _ := netip.ParseAddr(tt.want)
 		if got := overlaySource(facts, mapped, announced); got != want {

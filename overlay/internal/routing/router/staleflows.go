@@ -9,9 +9,9 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/host/fw"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
-	"github.com/planetmesh/planetmesh/overlay/internal/model/netmap"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // flowPaths is a snapshot of the settings that decide the route and the NAT of a connection.
@@ -24,7 +24,7 @@ type flowPaths struct {
 	sources     []netip.Prefix                // the source addresses that packets into the mesh may have
 	attached    []netip.Prefix                // the addresses of the attached peers, without those behind host tunnels
 	snatExempt  []netip.Prefix                // the destinations that see real source addresses even in SNAT mode
-	mapping     netmap.Table                  // the mappings that are in effect
+	mapping     meshtypes.PrefixMap           // the mappings that are in effect
 	viaExit     fw.KillSwitch                 // selects the connections that use the exit node
 	isExit      bool                          // this gateway is an exit
 	denies      func(hostnet.Connection) bool // predicts the verdict of the ACL; may be nil

@@ -9,6 +9,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // ownAddresses are the host routes that a standby gateway announces for itself.
@@ -46,7 +47,7 @@ func (h *kernel) updateOwnAddresses(facts hostnet.Facts, self site.Member) bool 
 	return paired
 }
 
-func (h *kernel) WithOwnAddresses(announced []record.Route) []record.Route {
+func (h *kernel) WithOwnAddresses(announced []meshtypes.Route) []meshtypes.Route {
 	return h.own.with(announced)
 }
 func (h *kernel) WithdrawOwnAddresses() {
@@ -77,16 +78,16 @@ func (o *ownAddresses) update(rank func(netip.Addr) (shared, first bool), own []
 
 // with returns announced plus the host routes that lie within an announced prefix, as far as they fit into a record.
 // Each host route has the priority of the prefix that covers it.
-func (o *ownAddresses) with(announced []record.Route) []record.Route {
+func (o *ownAddresses) with(announced []meshtypes.Route) []meshtypes.Route {
 	out := slices.Clone(announced)
 	o.mu.Lock()
 	all := slices.Concat(o.routes, o.attached)
 	o.mu.Unlock()
 	for _, p := range all {
-		i := slices.IndexFunc(announced, func(r record.Route) bool { return cidr.Covers(r.Prefix, p) })
-		same := slices.ContainsFunc(out, func(r record.Route) bool { return r.Prefix == p })
+		i := slices.IndexFunc(announced, func(r meshtypes.Route) bool { return cidr.Covers(r.Prefix, p) })
+		same := slices.ContainsFunc(out, func(r meshtypes.Route) bool { return r.Prefix == p })
 		if i >= 0 && !same && len(out) < record.MaxRoutes {
-			out = append(out, record.Route{Prefix: p, Priority: announced[i].Priority})
+			out = append(out, meshtypes.Route{Prefix: p, Priority: announced[i].Priority})
 		}
 	}
 	return out

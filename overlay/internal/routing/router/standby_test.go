@@ -7,6 +7,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 func prefixes(texts ...string) []netip.Prefix {
@@ -50,18 +51,19 @@ func TestAddressThatMovesBetweenTwoGatewaysIsNotTheOwnOne(t *testing.T) {
 }
 
 func TestOwnAddressesAreAnnouncedWithinWhatIsAnnouncedAndWhereThereIsRoom(t *testing.T) {
-	lan := record.Route{Prefix: netip.MustParsePrefix("192.168.2.0/24"), Priority: 7}
-	own := record.Route{Prefix: netip.MustParsePrefix("192.168.2.252/32"), Priority: 7}
-	var full []record.Route
+	lan := meshtypes.Route{Prefix: netip.MustParsePrefix("192.168.2.0/24"), Priority: 7}
+	own := meshtypes.Route{Prefix: netip.MustParsePrefix("192.168.2.252/32"), Priority: 7}
+	var full []meshtypes.Route
 	for i := range record.MaxRoutes {
-		full = append(full, record.Route{Prefix: netip.PrefixFrom(netip.AddrFrom4([4]byte{192, 168, byte(i), 0}), 24)})
+		full = append(full, meshtypes.Route{Prefix: netip.PrefixFrom(netip.AddrFrom4([4]byte{192, 168, byte(i), 0}), 24)})
 	}
 	for _, tt := range []struct {
 		name            string
-		announced, want []record.Route
+		announced, want []meshtypes.Route
 	}{
-		{"in the LAN", []record.Route{lan}, []record.Route{lan, own}},
-		{"announced by the operator too", []record.Route{lan, {Prefix: own.Prefix, Priority: 3}}, []record.Route{lan, {Prefix: own.Prefix, Priority: 3}}},
+		{"in the LAN", []meshtypes.Route{lan}, []meshtypes.Route{lan, own}},
+		{"announced by the operator too", []meshtypes.Route{lan, {Prefix: own.Prefix, Priority: 3}},
+			[]meshtypes.Route{lan, {Prefix: own.Prefix, Priority: 3}}},
 		{"LAN withdrawn a moment ago", nil, nil},
 		{"no room", full, full},
 	} {

@@ -88,7 +88,7 @@ func (h *kernel) testFlows(want State, ipv6 bool) (flows []testFlow) {
 // It leaves out attached interfaces, which have an ACL of their own.
 func (h *kernel) testedLANs(want State) (lans []netip.Prefix, links []string) {
 	attached := want.Site.Attachments
-	for _, p := range h.mapped(want).OnHost(want.Announced) {
+	for _, p := range h.mapped(want).Behind(want.Announced) {
 		for _, i := range h.Facts().InterfaceFor(p) {
 			if i.Ours || i.Loopback || slices.ContainsFunc(attached, func(a site.Attachment) bool { return a.Interface == i.Name }) {
 				continue

@@ -8,9 +8,9 @@ import (
 
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
-	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // unmanaged is the Host of a gateway without a TUN device, whose packets never meet the host's routes.
@@ -47,24 +47,24 @@ func (*unmanaged) OnLink(netip.Addr) bool { return true }
 func (*unmanaged) Keeps(netip.Addr, netip.Prefix) bool { return true }
 func (*unmanaged) Bypasses(netip.Addr) bool            { return true }
 
-func (*unmanaged) Admits(netip.Addr) bool                           { return false }
-func (*unmanaged) Managed() bool                                    { return false }
-func (*unmanaged) Facts() hostnet.Facts                             { return hostnet.Facts{} }
-func (*unmanaged) Collision(netip.Prefix) (string, bool)            { return "", false }
-func (*unmanaged) LANAddresses([]netip.Prefix) []netip.Addr         { return nil }
-func (*unmanaged) WithOwnAddresses(r []record.Route) []record.Route { return r }
-func (*unmanaged) Refresh([]netip.Prefix) error                     { return nil }
-func (*unmanaged) Check()                                           {}
-func (*unmanaged) WithdrawOwnAddresses()                            {}
-func (*unmanaged) SetKernelPort(uint16)                             {}
-func (*unmanaged) Prepare(State)                                    {}
-func (*unmanaged) Unenforced() error                                { return nil }
-func (*unmanaged) SetUplinks(map[netip.Addr]hostnet.BypassRoute)    {}
-func (*unmanaged) Apply(context.Context, State) error               { return nil }
-func (*unmanaged) Run(ctx context.Context) error                    { <-ctx.Done(); return nil }
-func (*unmanaged) CountHits() error                                 { return nil }
-func (*unmanaged) Detach() error                                    { return nil }
-func (*unmanaged) Close(bool) error                                 { return nil }
+func (*unmanaged) Admits(netip.Addr) bool                                 { return false }
+func (*unmanaged) Managed() bool                                          { return false }
+func (*unmanaged) Facts() hostnet.Facts                                   { return hostnet.Facts{} }
+func (*unmanaged) Collision(netip.Prefix) (string, bool)                  { return "", false }
+func (*unmanaged) LANAddresses([]netip.Prefix) []netip.Addr               { return nil }
+func (*unmanaged) WithOwnAddresses(r []meshtypes.Route) []meshtypes.Route { return r }
+func (*unmanaged) Refresh([]netip.Prefix) error                           { return nil }
+func (*unmanaged) Check()                                                 {}
+func (*unmanaged) WithdrawOwnAddresses()                                  {}
+func (*unmanaged) SetKernelPort(uint16)                                   {}
+func (*unmanaged) Prepare(State)                                          {}
+func (*unmanaged) Unenforced() error                                      { return nil }
+func (*unmanaged) SetUplinks(map[netip.Addr]hostnet.BypassRoute)          {}
+func (*unmanaged) Apply(context.Context, State) error                     { return nil }
+func (*unmanaged) Run(ctx context.Context) error                          { <-ctx.Done(); return nil }
+func (*unmanaged) CountHits() error                                       { return nil }
+func (*unmanaged) Detach() error                                          { return nil }
+func (*unmanaged) Close(bool) error                                       { return nil }
 
 func (*unmanaged) SetBypass(context.Context, hostnet.Facts, []netip.Addr, []netip.Prefix) (bool, error) {
 	return false, nil

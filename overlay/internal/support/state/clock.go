@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 const fileTime = "time"
@@ -32,7 +33,7 @@ type adoption struct {
 }
 
 // adoptionOf returns the adoption of a chain that the gateway gets now.
-func adoptionOf(store Store, chain trust.Chain) (*adoption, error) {
+func adoptionOf(store meshtypes.Store, chain trust.Chain) (*adoption, error) {
 	issuing, err := LoadOptional(store, FileIssuing)
 	return &adoption{at: time.Now(), selfIssued: bytes.Equal(issuing, chain.Delegation.Raw())}, err
 }

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // CheckEphemeral returns an error that matches ErrEmpty if c is ephemeral and has expired, because its gateway must join again.
@@ -24,7 +25,7 @@ func CheckEphemeral(c *trust.Certificate, now time.Time) error {
 //     store, and joined is nil.
 //   - A gateway that has joined with t, if t is reusable or ephemeral: joined is the certificate of that gateway.
 //   - Any other gateway: the error is ErrExists.
-func LockForJoin(store Store, t *trust.Ticket, now time.Time) (joined *trust.Certificate, unlock func() error, _ error) {
+func LockForJoin(store meshtypes.Store, t *trust.Ticket, now time.Time) (joined *trust.Certificate, unlock func() error, _ error) {
 	unlock, emptyErr := LockEmpty(store)
 	if !errors.Is(emptyErr, ErrExists) {
 		return nil, unlock, emptyErr
@@ -55,7 +56,7 @@ func LockForJoin(store Store, t *trust.Ticket, now time.Time) (joined *trust.Cer
 }
 
 // Forget replaces the keys of a gateway that does not run, and deletes its certificate.
-func Forget(store Store) error {
+func Forget(store meshtypes.Store) error {
 	files, err := emptyFiles()
 	if err != nil {
 		return err

@@ -13,12 +13,13 @@ import (
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // Identity is this gateway as its store describes it, verified. The exported fields never change; renewals replace
 // the certificate chain. Safe for concurrent use.
 type Identity struct {
-	Store   Store // the journal; all reads and writes go through it, and not through the argument of Load
+	Store   meshtypes.Store // the journal; all reads and writes go through it, and not through the argument of Load
 	Keys    Keys
 	Mesh    trust.MeshID
 	ID      trust.GatewayID
@@ -41,7 +42,7 @@ type Identity struct {
 }
 
 // Load reads and verifies the gateway in a store. wall reads the host's clock.
-func Load(store Store, wall func() time.Time) (*Identity, error) {
+func Load(store meshtypes.Store, wall func() time.Time) (*Identity, error) {
 	j, err := openJournal(store)
 	if err != nil {
 		return nil, err
@@ -100,7 +101,7 @@ func Load(store Store, wall func() time.Time) (*Identity, error) {
 }
 
 // loadRoot reads the genesis and the epochs that followed it.
-func loadRoot(store Store) (*trust.Root, error) {
+func loadRoot(store meshtypes.Store) (*trust.Root, error) {
 	genesis, err := store.Load(FileGenesis)
 	if err != nil {
 		return nil, err
@@ -249,14 +250,3 @@ func (s *Identity) Checkpoint() error { return s.journal.checkpoint() }
 
 // Unsaved fires when Checkpoint has work to do. It is meant for Saver.Dirty.
 func (s *Identity) Unsaved() loop.Trigger { return s.journal.dirty }
-
-// GrantError is overlay.GrantError.
-type GrantError struct {
-	Prefix  netip.Prefix   // what was requested
-	Granted []netip.Prefix // what the certificate grants
-}
-
-// Error names the prefix and the grants.
-func (e *GrantError) Error() string {
-	return fmt.Sprintf("prefix %v is not granted to this gateway (granted: %v)", e.Prefix, e.Granted)
-}

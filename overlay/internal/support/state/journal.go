@@ -8,6 +8,7 @@ import (
 	"sync"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // filePending is the write-ahead log: a list in which names and contents alternate. Its name ends in .key, because it may
@@ -29,7 +30,7 @@ func (f File) target() (name string, deletes bool) { return strings.CutPrefix(f.
 // write-ahead log, and then copied out under their own names. That copying may fail or be interrupted. Load returns the new
 // content meanwhile, and a later commit or checkpoint completes the copying.
 type journal struct {
-	Store
+	meshtypes.Store
 	dirty loop.Trigger // fired when checkpoint has work to do
 
 	mu       sync.Mutex // guards all below; held during writes, so that an older version is never written last
@@ -40,7 +41,7 @@ type journal struct {
 
 // openJournal returns the journal of a store, which may be a journal already. It completes an interrupted commit, if the
 // disk has space.
-func openJournal(store Store) (*journal, error) {
+func openJournal(store meshtypes.Store) (*journal, error) {
 	if j, ok := store.(*journal); ok {
 		return j, nil
 	}
@@ -60,7 +61,7 @@ func openJournal(store Store) (*journal, error) {
 }
 
 // SaveAtomic stores all files, or none if it returns an error.
-func SaveAtomic(store Store, files ...File) error {
+func SaveAtomic(store meshtypes.Store, files ...File) error {
 	j, err := openJournal(store)
 	if err != nil {
 		return err

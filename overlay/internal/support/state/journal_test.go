@@ -10,11 +10,12 @@ import (
 
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state/statetest"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // failing is a store whose writes number from to to fail, counted from 1. If late is set, they take effect first.
 type failing struct {
-	state.Store
+	meshtypes.Store
 	from, to, writes int
 	late             bool
 }
@@ -37,7 +38,7 @@ func (s *failing) Delete(name string) error {
 	return s.write(func() error { return s.Store.Delete(name) })
 }
 
-func contents(store state.Store) (out string) {
+func contents(store meshtypes.Store) (out string) {
 	for _, name := range []string{"a", "b", "c"} {
 		out += fmt.Sprintf("%s=%s ", name, statetest.Must(state.LoadOptional(store, name)))
 	}

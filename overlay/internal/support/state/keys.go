@@ -7,6 +7,8 @@ import (
 	"encoding/base64"
 	"fmt"
 	"strings"
+
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 const (
@@ -35,7 +37,7 @@ func NewKeys() (Keys, error) {
 }
 
 // LoadKeys reads what Keys.Files describes.
-func LoadKeys(store Store) (k Keys, err error) {
+func LoadKeys(store meshtypes.Store) (k Keys, err error) {
 	if k.Identity, err = LoadSigningKey(store, FileIdentity); err != nil {
 		return Keys{}, err
 	}
@@ -69,7 +71,7 @@ func KeyFile(name string, key []byte) File {
 }
 
 // LoadSigningKey reads a KeyFile with the seed of an Ed25519 key.
-func LoadSigningKey(store Store, name string) (ed25519.PrivateKey, error) {
+func LoadSigningKey(store meshtypes.Store, name string) (ed25519.PrivateKey, error) {
 	seed, err := loadKey(store, name)
 	if err != nil {
 		return nil, err
@@ -77,7 +79,7 @@ func LoadSigningKey(store Store, name string) (ed25519.PrivateKey, error) {
 	return ed25519.NewKeyFromSeed(seed), nil
 }
 
-func loadExchangeKey(store Store, name string) (*ecdh.PrivateKey, error) {
+func loadExchangeKey(store meshtypes.Store, name string) (*ecdh.PrivateKey, error) {
 	b, err := loadKey(store, name)
 	if err != nil {
 		return nil, err
@@ -89,7 +91,7 @@ func loadExchangeKey(store Store, name string) (*ecdh.PrivateKey, error) {
 	return k, nil
 }
 
-func loadKey(store Store, name string) ([]byte, error) {
+func loadKey(store meshtypes.Store, name string) ([]byte, error) {
 	b, err := store.Load(name)
 	if err != nil {
 		return nil, err

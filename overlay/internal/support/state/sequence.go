@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 const fileSequence = "sequence"
@@ -23,7 +25,7 @@ var ErrSequenceExhausted = errors.New("sequence numbers of this certificate are 
 // record, Sequence reserves a block of numbers at a time, and the next run continues after that block.
 // A new generation starts at 1, because it supersedes all earlier records. Not safe for concurrent use.
 type Sequence struct {
-	store      Store
+	store      meshtypes.Store
 	generation uint64 // the certificate generation that the numbers belong to
 	next       uint64 // the number that Take returns next
 	reserved   uint64 // all lower numbers are reserved on disk
@@ -36,7 +38,7 @@ type storedSequence struct {
 }
 
 // OpenSequence continues after the numbers that earlier runs reserved.
-func OpenSequence(store Store) (*Sequence, error) {
+func OpenSequence(store meshtypes.Store) (*Sequence, error) {
 	stored := storedSequence{Reserved: 1}
 	if err := LoadJSON(store, fileSequence, &stored); err != nil {
 		return nil, err

@@ -13,15 +13,9 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-)
 
-// Store is overlay.Store, which has the contract and the implementations.
-type Store interface {
-	Load(name string) ([]byte, error)
-	Save(name string, b []byte) error
-	Delete(name string) error
-	Lock() (unlock func() error, err error)
-}
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
+)
 
 // Package overlay exports and documents these errors.
 var (
@@ -61,7 +55,7 @@ type File struct {
 }
 
 // SaveFiles stores files in order and stops at the first error.
-func SaveFiles(store Store, files ...File) error {
+func SaveFiles(store meshtypes.Store, files ...File) error {
 	for _, f := range files {
 		if err := store.Save(f.Name, f.Data); err != nil {
 			return err
@@ -72,7 +66,7 @@ func SaveFiles(store Store, files ...File) error {
 
 // LockEmpty locks a store that holds no gateway, or returns ErrExists. It first completes an interrupted commit, which may
 // write or delete the certificate.
-func LockEmpty(store Store) (unlock func() error, err error) {
+func LockEmpty(store meshtypes.Store) (unlock func() error, err error) {
 	if unlock, err = store.Lock(); err != nil {
 		return nil, err
 	}
@@ -93,7 +87,7 @@ func LockEmpty(store Store) (unlock func() error, err error) {
 }
 
 // LoadOptional reads a file, and returns nil without an error if the file does not exist.
-func LoadOptional(store Store, name string) ([]byte, error) {
+func LoadOptional(store meshtypes.Store, name string) ([]byte, error) {
 	b, err := store.Load(name)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
@@ -102,7 +96,7 @@ func LoadOptional(store Store, name string) ([]byte, error) {
 }
 
 // SaveList stores a list of byte strings. Each string is preceded by its length, in four bytes, big-endian.
-func SaveList(store Store, name string, list [][]byte) error {
+func SaveList(store meshtypes.Store, name string, list [][]byte) error {
 	return store.Save(name, EncodeList(list))
 }
 
@@ -121,7 +115,7 @@ func EncodeList(list [][]byte) []byte {
 }
 
 // LoadList reads what SaveList wrote. A missing file is an empty list.
-func LoadList(store Store, name string) ([][]byte, error) {
+func LoadList(store meshtypes.Store, name string) ([][]byte, error) {
 	b, err := LoadOptional(store, name)
 	if err != nil {
 		return nil, err
@@ -139,7 +133,7 @@ func LoadList(store Store, name string) ([][]byte, error) {
 }
 
 // SaveJSON stores a small value in a form that an operator can read.
-func SaveJSON[T any](store Store, name string, v T) error {
+func SaveJSON[T any](store meshtypes.Store, name string, v T) error {
 	b, err := json.MarshalIndent(v, "", "  ")
 	if err != nil {
 		return err
@@ -148,7 +142,7 @@ func SaveJSON[T any](store Store, name string, v T) error {
 }
 
 // LoadJSON reads a file into v. A missing file leaves v unchanged.
-func LoadJSON[T any](store Store, name string, v *T) error {
+func LoadJSON[T any](store meshtypes.Store, name string, v *T) error {
 	b, err := store.Load(name)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil

@@ -9,6 +9,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 const fileAudit = "audit"
@@ -24,22 +25,22 @@ const (
 // background. A peer can cause any number of refusals, and must not be able to evict other events or to cause constant
 // writes. So each kind of event has its own quota, and refusals are deduplicated, rate-limited and written less often.
 type audit struct {
-	store state.Store
+	store meshtypes.Store
 	dirty loop.Trigger // asks the Saver for a prompt write
 	stale loop.Trigger // asks for a rate-limited write; fired for refusals, of which a peer can cause many
 
-	mu      sync.Mutex // guards all below
-	events  []Event    // oldest first
-	unsaved bool       // events has changed since the last write
+	mu      sync.Mutex        // guards all below
+	events  []meshtypes.Event // oldest first
+	unsaved bool              // events has changed since the last write
 }
 
 // Audit adds a trust decision to the audit log. Watchers do not receive the event; they see the effects of the decision.
-func (r *Reporter) Audit(kind Kind, gateway, site, format string, args ...any) {
-	r.AuditEvents(Event{Kind: kind, Gateway: gateway, Site: site, Text: fmt.Sprintf(format, args...)})
+func (r *Reporter) Audit(kind meshtypes.EventKind, gateway, site, format string, args ...any) {
+	r.AuditEvents(meshtypes.Event{Kind: kind, Gateway: gateway, Site: site, Text: fmt.Sprintf(format, args...)})
 }
 
 // AuditEvents is Audit for prepared events, which get the current time.
-func (r *Reporter) AuditEvents(events ...Event) {
+func (r *Reporter) AuditEvents(events ...meshtypes.Event) {
 	for _, e := range events {
 		e.Time = r.now()
 		r.record(e)
@@ -47,7 +48,7 @@ func (r *Reporter) AuditEvents(events ...Event) {
 }
 
 // record offers an event to the audit log. A kept event also goes to r.Log, which outlasts a restore of the state.
-func (r *Reporter) record(e Event) {
+func (r *Reporter) record(e meshtypes.Event) {
 	e.Text = fmt.Sprintf("%.*s", auditText, e.Text)
 	if !r.audit.add(e) {
 		return
@@ -61,14 +62,14 @@ func (r *Reporter) record(e Event) {
 
 // Refuse logs in the audit log that something from a gateway was refused. gateway may be empty.
 func (r *Reporter) Refuse(gateway, format string, args ...any) {
-	r.Audit(Refused, gateway, "", format, args...)
+	r.Audit(meshtypes.EventRefused, gateway, "", format, args...)
 }
 
 // AuditSince returns the audit log from a time on.
-func (r *Reporter) AuditSince(t time.Time) []Event {
+func (r *Reporter) AuditSince(t time.Time) []meshtypes.Event {
 	r.audit.mu.Lock()
 	defer r.audit.mu.Unlock()
-	return slices.DeleteFunc(append([]Event{}, r.audit.events...), func(e Event) bool { return e.Time.Before(t) })
+	return slices.DeleteFunc(append([]meshtypes.Event{}, r.audit.events...), func(e meshtypes.Event) bool { return e.Time.Before(t) })
 }
 
 // AuditSaver returns the Saver that stores the audit log. The audit log has its own Saver, so that the pause after
@@ -102,14 +103,15 @@ func (a *audit) setUnsaved(unsaved bool) (was bool) {
 
 // add appends an event, and reports whether the audit log keeps it. The log keeps no events about connectivity, and
 // suppresses repeated refusals. If the log has auditKept events of that kind, add evicts the oldest of them.
-func (a *audit) add(e Event) bool {
+func (a *audit) add(e meshtypes.Event) bool {
 	switch e.Kind {
-	case PeerUp, PeerDown, PathChanged, PeerRestart, RouteAdded, RouteRemoved, RouteMoved:
+	case meshtypes.EventPeerUp, meshtypes.EventPeerDown, meshtypes.EventPathChanged, meshtypes.EventPeerRestart,
+		meshtypes.EventRouteAdded, meshtypes.EventRouteRemoved, meshtypes.EventRouteMoved:
 		return false
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if e.Kind == Refused && a.suppressesLocked(e) {
+	if e.Kind == meshtypes.EventRefused && a.suppressesLocked(e) {
 		return false
 	}
 	// The loop runs backwards, so oldest ends as the index of the oldest event of that kind.
@@ -125,7 +127,7 @@ func (a *audit) add(e Event) bool {
 	}
 	a.events = append(a.events, e)
 	a.unsaved = true
-	if e.Kind == Refused {
+	if e.Kind == meshtypes.EventRefused {
 		a.stale.Fire()
 	} else {
 		a.dirty.Fire()
@@ -134,10 +136,10 @@ func (a *audit) add(e Event) bool {
 }
 
 // suppressesLocked reports whether the log has the same refusal within an hour, or auditBurst refusals within auditWindow.
-func (a *audit) suppressesLocked(refusal Event) bool {
+func (a *audit) suppressesLocked(refusal meshtypes.Event) bool {
 	recent := 0
 	for _, earlier := range slices.Backward(a.events) {
-		if earlier.Kind != Refused {
+		if earlier.Kind != meshtypes.EventRefused {
 			continue
 		}
 		age := refusal.Time.Sub(earlier.Time).Abs()

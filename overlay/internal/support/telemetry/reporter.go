@@ -19,6 +19,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // Reporter receives the telemetry of all components. No method blocks or calls back, so any may be called under a lock.
@@ -32,15 +33,17 @@ type Reporter struct {
 	counters     map[string]uint64            // refusals and drops, by reason
 	findings     map[string][]finding.Finding // by "CHECK" or "CHECK/SCOPE"
 	acknowledged []string                     // see Acknowledge
-	watchers     map[*watcher]struct{}
+	watchers     map[chan meshtypes.Event]struct{}
 	closed       bool
 }
 
 // New returns a Reporter that continues the audit log in store. A damaged audit log is a warning, not an error.
-func New(log *slog.Logger, now func() time.Time, store state.Store) *Reporter {
+func New(log *slog.Logger, now func() time.Time, store meshtypes.Store) *Reporter {
 	r := &Reporter{
 		Log: log, now: now, audit: audit{store: store, dirty: loop.NewTrigger(), stale: loop.NewTrigger()},
-		counters: map[string]uint64{counterLost: 0}, findings: make(map[string][]finding.Finding), watchers: make(map[*watcher]struct{}),
+		counters: map[string]uint64{
+			counterLost: 0,
+		}, findings: make(map[string][]finding.Finding), watchers: make(map[chan meshtypes.Event]struct{}),
 	}
 	if err := state.LoadJSON(store, fileAudit, &r.audit.events); err != nil {
 		r.audit.events = nil

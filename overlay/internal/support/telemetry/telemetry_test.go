@@ -11,6 +11,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state/statetest"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 func newReporter(store *statetest.Store) *Reporter {
@@ -19,11 +20,13 @@ func newReporter(store *statetest.Store) *Reporter {
 
 func TestFloodOfRefusalsEvictsNoDecisionFromTheAuditLog(t *testing.T) {
 	r, began := newReporter(new(statetest.Store)), time.Now()
-	r.Emit(Event{Time: began, Kind: Removed})
+	r.Emit(meshtypes.Event{Time: began, Kind: meshtypes.EventRemoved})
 	for i := range 2000 {
-		r.Emit(Event{Time: began.Add(time.Duration(i) * time.Second), Kind: Refused, Text: fmt.Sprint(i, strings.Repeat("x", 2*auditText))})
+		r.Emit(meshtypes.Event{
+			Time: began.Add(time.Duration(i) * time.Second), Kind: meshtypes.EventRefused, Text: fmt.Sprint(i, strings.Repeat("x", 2*auditText)),
+		})
 	}
-	if all := r.AuditSince(began); len(all) != 1+auditKept || all[0].Kind != Removed || len(all[1].Text) != auditText {
+	if all := r.AuditSince(began); len(all) != 1+auditKept || all[0].Kind != meshtypes.EventRemoved || len(all[1].Text) != auditText {
 		t.Errorf("%d events, the first: %+v", len(all), all[:2])
 	}
 	if got := len(r.AuditSince(began.Add(1940 * time.Second))); got != auditBurst {
@@ -34,8 +37,8 @@ func TestFloodOfRefusalsEvictsNoDecisionFromTheAuditLog(t *testing.T) {
 func TestAuditLogSurvivesAFullDiskAndARestart(t *testing.T) {
 	store := new(statetest.Store)
 	r := newReporter(store)
-	r.Audit(Ticket, "gw", "one", "made")
-	r.Emit(Event{Kind: PeerUp})
+	r.Audit(meshtypes.EventTicket, "gw", "one", "made")
+	r.Emit(meshtypes.Event{Kind: meshtypes.EventPeerUp})
 	store.Full.Store(true)
 	if r.AuditSaver().Save() == nil {
 		t.Error("saved on a full disk")
@@ -44,20 +47,20 @@ func TestAuditLogSurvivesAFullDiskAndARestart(t *testing.T) {
 	if err := r.AuditSaver().Save(); err != nil {
 		t.Fatal(err)
 	}
-	if got := newReporter(store).AuditSince(time.Time{}); len(got) != 1 || got[0].Kind != Ticket {
+	if got := newReporter(store).AuditSince(time.Time{}); len(got) != 1 || got[0].Kind != meshtypes.EventTicket {
 		t.Errorf("after a restart: %+v, want the ticket alone", got)
 	}
 }
 
 func TestSlowWatcherLosesEventsAndIsCounted(t *testing.T) {
 	r := newReporter(new(statetest.Store))
-	kinds := Watch(t.Context(), r, func(e Event) Kind { return e.Kind })
+	events := r.Watch(t.Context())
 	for range watchBuffer + 3 {
-		r.Emit(Event{Kind: PeerUp})
+		r.Emit(meshtypes.Event{Kind: meshtypes.EventPeerUp})
 	}
 	r.Close()
 	received := 0
-	for range kinds {
+	for range events {
 		received++
 	}
 	if lost := r.Counters()[counterLost]; received != watchBuffer || lost != 3 {

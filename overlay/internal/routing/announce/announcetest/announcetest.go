@@ -12,11 +12,12 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state/statetest"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // New returns a Publisher at 192.0.2.1:17946 that has published its first record. It adds "published" and
 // "routes changed" to l.Calls.
-func New(l *peerstest.Local, lans *router.LANs, routes []record.Route) *announce.Publisher {
+func New(l *peerstest.Local, lans *router.LANs, routes []meshtypes.Route) *announce.Publisher {
 	s := stub{l.Calls}
 	p := announce.New(announce.Config{
 		Self: l.Self, Report: l.Report, Registry: l.Registry, Sequence: statetest.Must(state.OpenSequence(l.Store)),
@@ -31,10 +32,10 @@ type stub struct{ calls *peerstest.Calls }
 func (stub) Endpoints() []netip.AddrPort {
 	return []netip.AddrPort{netip.MustParseAddrPort("192.0.2.1:17946")}
 }
-func (stub) TLSPort() uint16                                       { return 0 }
-func (s stub) RecordPublished(*record.Record)                      { s.calls.Add("published") }
-func (s stub) LocalRoutesChanged()                                 { s.calls.Add("routes changed") }
-func (stub) WithOwnAddresses(routes []record.Route) []record.Route { return routes }
-func (stub) SetRelayLimits(*link.RelayLimits)                      {}
+func (stub) TLSPort() uint16                                             { return 0 }
+func (s stub) RecordPublished(*record.Record)                            { s.calls.Add("published") }
+func (s stub) LocalRoutesChanged()                                       { s.calls.Add("routes changed") }
+func (stub) WithOwnAddresses(routes []meshtypes.Route) []meshtypes.Route { return routes }
+func (stub) SetRelayLimits(*link.RelayLimits)                            {}
 
 func (stub) Unenforced() error { return nil }

@@ -25,7 +25,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 )
 
-// Store is a state.Store in memory whose disk can fill up. The zero value is empty.
+// Store is a meshtypes.Store in memory whose disk can fill up. The zero value is empty.
 type Store struct {
 	Full atomic.Bool // Save fails with ENOSPC
 	// Fail is called before each Save and Delete. If it returns true, the write fails with ENOSPC. Fail may be nil.
@@ -35,7 +35,7 @@ type Store struct {
 	lock  sync.Mutex
 }
 
-// Load implements state.Store.
+// Load implements meshtypes.Store.
 func (s *Store) Load(name string) ([]byte, error) {
 	if text, ok := s.files.Load(name); ok {
 		return []byte(text.(string)), nil
@@ -43,7 +43,7 @@ func (s *Store) Load(name string) ([]byte, error) {
 	return nil, fmt.Errorf("%s: %w", name, fs.ErrNotExist)
 }
 
-// Save implements state.Store.
+// Save implements meshtypes.Store.
 func (s *Store) Save(name string, b []byte) error {
 	if s.Full.Load() || s.injectsFailure() {
 		return syscall.ENOSPC
@@ -52,7 +52,7 @@ func (s *Store) Save(name string, b []byte) error {
 	return nil
 }
 
-// Delete implements state.Store.
+// Delete implements meshtypes.Store.
 func (s *Store) Delete(name string) error {
 	if s.injectsFailure() {
 		return syscall.ENOSPC
@@ -63,7 +63,7 @@ func (s *Store) Delete(name string) error {
 
 func (s *Store) injectsFailure() bool { return s.Fail != nil && s.Fail() }
 
-// Lock implements state.Store.
+// Lock implements meshtypes.Store.
 func (s *Store) Lock() (func() error, error) {
 	if !s.lock.TryLock() {
 		return nil, errors.New("store is locked")

@@ -1,4 +1,4 @@
-package netmap
+package meshtypes
 
 import (
 	"fmt"
@@ -8,8 +8,8 @@ import (
 	"testing"
 )
 
-func entry(lan, mesh string) Entry {
-	return Entry{netip.MustParsePrefix(lan), netip.MustParsePrefix(mesh)}
+func entry(lan, mesh string) PrefixMapping {
+	return PrefixMapping{netip.MustParsePrefix(lan), netip.MustParsePrefix(mesh)}
 }
 
 func TestMappingIsOneToOne(t *testing.T) {
@@ -26,7 +26,7 @@ func TestMappingIsOneToOne(t *testing.T) {
 	for range 2000 {
 		size := []int{4, 16}[random.IntN(2)]
 		host, bits := addr(size, 192), 8+random.IntN(8*size-7)
-		table := Table{{netip.PrefixFrom(host, bits).Masked(), netip.PrefixFrom(addr(size, 10), bits).Masked()}}
+		table := PrefixMap{{netip.PrefixFrom(host, bits).Masked(), netip.PrefixFrom(addr(size, 10), bits).Masked()}}
 		if mapped := table.ToMesh(host); !table[0].Mesh.Contains(mapped) || table.ToLAN(mapped) != host {
 			t.Fatalf("%v: %v becomes %v and then %v", table, host, mapped, table.ToLAN(mapped))
 		}
@@ -36,15 +36,15 @@ func TestMappingIsOneToOne(t *testing.T) {
 	}
 }
 
-func TestOnHost(t *testing.T) {
-	table := Table{entry("192.168.0.0/23", "10.200.6.0/23")}
+func TestBehind(t *testing.T) {
+	table := PrefixMap{entry("192.168.0.0/23", "10.200.6.0/23")}
 	for prefix, want := range map[string]string{
 		"10.200.6.0/23": "[192.168.0.0/23]",
 		"10.200.7.5/32": "[192.168.1.5/32]",
 		"10.200.0.0/16": "[192.168.0.0/23 10.200.0.0/16]",
 		"10.9.0.0/16":   "[10.9.0.0/16]",
 	} {
-		if got := fmt.Sprint(table.OnHost([]netip.Prefix{netip.MustParsePrefix(prefix)})); got != want {
+		if got := fmt.Sprint(table.Behind([]netip.Prefix{netip.MustParsePrefix(prefix)})); got != want {
 			t.Errorf("%s: got %s, want %s", prefix, got, want)
 		}
 	}
@@ -53,7 +53,7 @@ func TestOnHost(t *testing.T) {
 func TestValidateRefusesWhatIsNotOneToOne(t *testing.T) {
 	good := entry("192.168.1.0/24", "10.200.7.0/24")
 	for _, tc := range []struct {
-		next Entry
+		next PrefixMapping
 		want string
 	}{
 		{entry("192.168.2.0/24", "10.200.8.0/25"), "differ in length"},
@@ -62,9 +62,9 @@ func TestValidateRefusesWhatIsNotOneToOne(t *testing.T) {
 		{entry("192.168.2.1/24", "10.200.8.0/24"), "host bits"},
 		{entry("192.168.2.0/24", "10.200.7.0/24"), "overlaps"},
 		{entry("10.200.7.0/25", "10.200.8.0/25"), "overlaps"},
-		{Entry{}, "not a prefix"},
+		{PrefixMapping{}, "not a prefix"},
 	} {
-		if err := (Table{good, tc.next}).Validate(); err == nil || !strings.Contains(err.Error(), tc.want) {
+		if err := (PrefixMap{good, tc.next}).Validate(); err == nil || !strings.Contains(err.Error(), tc.want) {
 			t.Errorf("%v: got %v, want %q", tc.next, err, tc.want)
 		}
 	}

@@ -1,6 +1,4 @@
-// Package netmap maps the prefixes of a site's LANs 1:1 to other prefixes in the mesh, so that sites with the same
-// subnet can join (docs/overlapping-lans.md). It is pure: package fw translates the packets.
-package netmap
+package meshtypes
 
 import (
 	"errors"
@@ -10,32 +8,35 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
 )
 
-// MaxEntries is the size limit of a Table. It equals the number of prefixes that a gateway can announce in its record.
-const MaxEntries = 64
+// maxMappings equals the number of prefixes that a gateway can announce in its record.
+const maxMappings = 64
 
-// Entry maps each address of LAN to the address with the same host bits in Mesh. With the LAN 192.168.1.0/24 and the
-// Mesh 10.7.1.0/24, other sites reach the host 192.168.1.5 as 10.7.1.5.
-type Entry struct{ LAN, Mesh netip.Prefix }
+// PrefixMapping gives each host of a LAN the address with the same host bits in another prefix of the same length
+// (1:1 NAT, docs/overlapping-lans.md). JSON-stable.
+type PrefixMapping struct {
+	LAN  netip.Prefix `json:"lan"`  // the prefix that the hosts are configured with
+	Mesh netip.Prefix `json:"mesh"` // the prefix that is granted and announced, and that other sites and the ACL use
+}
 
-// Table is the entries of a gateway. The zero value maps nothing.
-type Table []Entry
+// PrefixMap is the mappings of a gateway: up to 64, which do not overlap. The zero value maps nothing.
+type PrefixMap []PrefixMapping
 
 // Validate returns an error for each entry that is not a 1:1 mapping, or that overlaps an earlier entry.
-func (t Table) Validate() error {
-	if len(t) > MaxEntries {
-		return fmt.Errorf("map: %d entries, want at most %d", len(t), MaxEntries)
+func (t PrefixMap) Validate() error {
+	if len(t) > maxMappings {
+		return fmt.Errorf("map: %d entries, want at most %d", len(t), maxMappings)
 	}
 	var errs []error
 	for i, e := range t {
-		if err := t[:i].CheckNext(e); err != nil {
+		if err := t[:i].checkNext(e); err != nil {
 			errs = append(errs, fmt.Errorf("map %v to %v: %w", e.LAN, e.Mesh, err))
 		}
 	}
 	return errors.Join(errs...)
 }
 
-// CheckNext says why e cannot be added to t.
-func (t Table) CheckNext(e Entry) error {
+// checkNext says why e cannot be added to t.
+func (t PrefixMap) checkNext(e PrefixMapping) error {
 	for _, p := range []netip.Prefix{e.LAN, e.Mesh} {
 		if !p.IsValid() || p != p.Masked() || p.Addr().Is4In6() {
 			return fmt.Errorf("%v is not a prefix without host bits", p)
@@ -56,7 +57,7 @@ func (t Table) CheckNext(e Entry) error {
 }
 
 // ToMesh returns the address that a host of a LAN has in the mesh. Other addresses stay as they are.
-func (t Table) ToMesh(a netip.Addr) netip.Addr {
+func (t PrefixMap) ToMesh(a netip.Addr) netip.Addr {
 	for _, e := range t {
 		if e.LAN.Contains(a) {
 			return move(a, e.Mesh)
@@ -66,7 +67,7 @@ func (t Table) ToMesh(a netip.Addr) netip.Addr {
 }
 
 // ToLAN is the inverse of ToMesh.
-func (t Table) ToLAN(a netip.Addr) netip.Addr {
+func (t PrefixMap) ToLAN(a netip.Addr) netip.Addr {
 	for _, e := range t {
 		if e.Mesh.Contains(a) {
 			return move(a, e.LAN)
@@ -75,25 +76,25 @@ func (t Table) ToLAN(a netip.Addr) netip.Addr {
 	return a
 }
 
-// Within restricts the table to the mesh addresses in prefixes, which must not overlap each other.
+// Within restricts the map to the mesh addresses in prefixes, which must not overlap each other.
 // If a prefix covers only a part of an entry, the result has an entry for that part. For example, 10.7.1.0/25 restricts
 // the entry from 192.168.1.0/24 to 10.7.1.0/24 to an entry from 192.168.1.0/25 to 10.7.1.0/25.
-func (t Table) Within(prefixes ...netip.Prefix) (parts Table) {
+func (t PrefixMap) Within(prefixes ...netip.Prefix) (parts PrefixMap) {
 	for _, e := range t {
 		for _, p := range prefixes {
 			if cidr.Covers(p, e.Mesh) {
 				parts = append(parts, e)
 			} else if cidr.Covers(e.Mesh, p) {
-				parts = append(parts, Entry{LAN: netip.PrefixFrom(move(p.Addr(), e.LAN), p.Bits()), Mesh: p})
+				parts = append(parts, PrefixMapping{LAN: netip.PrefixFrom(move(p.Addr(), e.LAN), p.Bits()), Mesh: p})
 			}
 		}
 	}
 	return parts
 }
 
-// OnHost translates prefixes of the mesh to the prefixes that they have behind the gateway. A prefix that a single entry
+// Behind translates prefixes of the mesh to the prefixes that they have behind the gateway. A prefix that a single entry
 // maps completely is replaced by its LAN side. Any other prefix stays, after the LAN sides of its mapped parts.
-func (t Table) OnHost(prefixes []netip.Prefix) (out []netip.Prefix) {
+func (t PrefixMap) Behind(prefixes []netip.Prefix) (out []netip.Prefix) {
 	for _, p := range prefixes {
 		parts := t.Within(p)
 		for _, e := range parts {
