@@ -58,6 +58,18 @@ func TestListsMayGrowAndMove(t *testing.T) {
 	}
 }
 
+func TestATypeMayChangeItsNameButKeepsItsFields(t *testing.T) {
+	for renamed, passes := range map[string]bool{
+		"State.peers[].path? string\nState.version number\n": true,
+		"State.version number\n":                             false,
+	} {
+		tree := treeWith(released["meshd/command/testdata/released-json.txt"], renamed)
+		if _, err := checkLists(treeWith("", ""), tree, ""); (err == nil) != passes {
+			t.Errorf("%q: %v; want success: %t", renamed, err, passes)
+		}
+	}
+}
+
 func TestAnExampleThatDoesNotCompileNeedsAnUpgradeStep(t *testing.T) {
 	t.Chdir("../..")
 	release := fstest.MapFS{

@@ -22,6 +22,8 @@ type entry struct {
 // listDirs have the lists. The lists of the laboratories promise nothing to users.
 var listDirs = regexp.MustCompile(`^(meshd|kubeinit|(internal/)?testbed)/.*/testdata$`)
 
+const jsonList = "released-json.txt"
+
 // lists has a function for each file name of a list, which returns the name of the entry in a line.
 var lists = map[string]func(line string) string{
 	"released.txt": func(line string) string { // "meshd ping --count int", or with "-c" after it
@@ -35,7 +37,7 @@ var lists = map[string]func(line string) string{
 		}
 		return command + " --" + words[0]
 	},
-	"released-json.txt": func(line string) string { // "Status.peers[].path? string"
+	jsonList: func(line string) string { // "Status.peers[].path? string"
 		field, _, _ := strings.Cut(line, " ")
 		return strings.NewReplacer("?", "", "[]", "", "{}", "").Replace(field)
 	},
@@ -121,9 +123,11 @@ func checkLists(release, tree fs.FS, steps steps) (int, error) {
 	if len(then) == 0 {
 		return 0, errors.New("the release has no lists")
 	}
+	renamed := renamedTypes(then, now)
 	var lost []string
 	for e := range then {
-		if !now[e] && !steps.cover(e, now) {
+		typ, _, _ := strings.Cut(e.line, ".")
+		if !now[e] && !renamed[typ] && !steps.cover(e, now) {
 			lost = append(lost, fmt.Sprintf("%s has lost %q; restore it, or name `%s` under \"Before you upgrade\" in CHANGELOG.md",
 				e.list, e.line, e.name))
 		}
@@ -133,6 +137,32 @@ func checkLists(release, tree fs.FS, steps steps) (int, error) {
 	}
 	slices.Sort(lost)
 	return 0, errors.New(strings.Join(lost, "\n"))
+}
+
+// renamedTypes returns the Go types of JSON output that have only changed their name, which no user sees. Such a type is
+// gone, and a new type has all its fields.
+func renamedTypes(then, now map[entry]bool) map[string]bool {
+	before, after := fieldsByType(then), fieldsByType(now)
+	renamed := make(map[string]bool)
+	for old, fields := range before {
+		for name, present := range after {
+			lacks := func(field string) bool { return !slices.Contains(present, field) }
+			if after[old] == nil && before[name] == nil && !slices.ContainsFunc(fields, lacks) {
+				renamed[old] = true
+			}
+		}
+	}
+	return renamed
+}
+
+func fieldsByType(all map[entry]bool) map[string][]string {
+	fields := make(map[string][]string)
+	for e := range all {
+		if typ, field, _ := strings.Cut(e.line, "."); e.list == jsonList {
+			fields[typ] = append(fields[typ], field)
+		}
+	}
+	return fields
 }
 
 // cover reports whether a step names an entry, or a command, key or field above it of which nothing is left.
