@@ -82,7 +82,7 @@ type (
 // The types of components that meshd needs, and cannot import.
 type (
 	Attachment     = site.Attachment
-	Diagnosis      = diagnose.Result
+	Diagnosis      = diagnose.Diagnosis
 	FileComparison = declared.Comparison
 	HostTunnel     = site.HostTunnel
 	LANRoute       = hostnet.LANRoute

@@ -14,7 +14,7 @@ import (
 
 // bans looks for input rules of this host that drop the packets of a single peer, as the rules of fail2ban do. It checks
 // only peers without a direct path, and returns notes.
-func (s *Service) bans(context.Context, []*record.Record) (out Result) {
+func (s *Service) bans(context.Context, []*record.Record) (out Diagnosis) {
 	uplinks := s.linksOf(Listener{Public: true})
 	if s.cfg.Port == 0 || len(uplinks) == 0 {
 		return out

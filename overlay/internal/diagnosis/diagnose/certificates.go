@@ -18,7 +18,7 @@ const caNotice = 60 * 24 * time.Hour
 // certificates reports certificates that will soon expire: that of this gateway's intermediate CA, and those of peers of
 // this organisation whose renewal is overdue. It leaves out this gateway's own certificate, because package membership
 // warns as soon as a renewal fails.
-func (s *Service) certificates(context.Context, []*record.Record) (out Result) {
+func (s *Service) certificates(context.Context, []*record.Record) (out Diagnosis) {
 	now := s.cfg.Self.Now()
 	d := s.cfg.Self.Chain().Delegation                     // the certificate of the intermediate CA
 	notice := min(caNotice, d.NotAfter.Sub(d.NotBefore)/4) // at most the last quarter of its lifetime

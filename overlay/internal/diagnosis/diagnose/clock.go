@@ -26,7 +26,7 @@ func (s *Service) HandleTime(_ context.Context, _ trust.GatewayID, _ peerapi.Req
 
 // clocks compares the clock of this host with its certificate and with the clocks of peers. If most peers differ from
 // this host, it reports this host's clock. Otherwise it reports the clocks of the peers that differ.
-func (s *Service) clocks(ctx context.Context, up []*record.Record) (out Result) {
+func (s *Service) clocks(ctx context.Context, up []*record.Record) (out Diagnosis) {
 	wrong := func(host, cause string) finding.Finding {
 		return finding.Finding{
 			Check: check.Clock, Cause: cause, Host: host, Command: "timedatectl set-ntp true",

@@ -116,19 +116,19 @@ type Service struct {
 // New returns a Service.
 func New(cfg Config) *Service { return &Service{cfg, newWatches()} }
 
-// Result is the result of Mesh.Diagnose or Mesh.Trace. JSON-stable.
-type Result struct {
+// Diagnosis is the result of Mesh.Diagnose or Mesh.TraceFlow. JSON-stable.
+type Diagnosis struct {
 	Findings []finding.Finding `json:"findings,omitempty"`
 	Skipped  []string          `json:"skipped,omitempty"` // what could not be checked, and why
 	MTU      int               `json:"mtu,omitempty"`     // with a finding of check mtu: the value of Config.MTU that works
-	Flow     meshtypes.Flow    `json:"flow,omitzero"`     // the flow that Trace has followed
-	Stages   []Stage           `json:"stages,omitempty"`  // the stages of Trace, up to the stage at which packets stop
+	Flow     meshtypes.Flow    `json:"flow,omitzero"`     // the flow that a trace has followed
+	Stages   []Stage           `json:"stages,omitempty"`  // the stages of a trace, up to the stage at which packets stop
 }
 
-func (r *Result) add(f ...finding.Finding) { r.Findings = append(r.Findings, f...) }
+func (r *Diagnosis) add(f ...finding.Finding) { r.Findings = append(r.Findings, f...) }
 
 // skip records what was not checked, and why.
-func (r *Result) skip(format string, args ...any) {
+func (r *Diagnosis) skip(format string, args ...any) {
 	r.Skipped = append(r.Skipped, fmt.Sprintf(format, args...))
 }
 
@@ -141,7 +141,7 @@ const (
 
 // Run lets package router check the host again, which updates the status. Run then runs the checks of this package
 // concurrently, and returns their results. It takes up to 10 s.
-func (s *Service) Run(ctx context.Context) (all Result) {
+func (s *Service) Run(ctx context.Context) (all Diagnosis) {
 	s.cfg.Host.Check()
 	if s.cfg.Excluded() {
 		all.skip("paths, clocks, MTU and LAN hosts: peers do not answer a gateway that was revoked or replaced")
@@ -153,9 +153,9 @@ func (s *Service) Run(ctx context.Context) (all Result) {
 		all.skip("clocks and MTU of %d of the %d peers that are up: run meshd doctor there", len(up)-maxPeers, len(up))
 		up = up[:maxPeers]
 	}
-	type check = func(context.Context, []*record.Record) Result
+	type check = func(context.Context, []*record.Record) Diagnosis
 	checks := []check{s.clocks, s.certificates, s.reachability, s.losses, s.mtus, s.lanHosts, s.duplicates, s.bans, s.translations}
-	for _, r := range inParallel(checks, func(run check) Result { return run(ctx, up) }) {
+	for _, r := range inParallel(checks, func(run check) Diagnosis { return run(ctx, up) }) {
 		all.add(r.Findings...)
 		all.Skipped = append(all.Skipped, r.Skipped...)
 		all.MTU = max(all.MTU, r.MTU)

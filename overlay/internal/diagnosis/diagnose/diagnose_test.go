@@ -277,7 +277,7 @@ func (g *gateway) setPolicy(t *testing.T, text string) {
 }
 
 // summary has check, host and command of each finding.
-func summary(r Result) string {
+func summary(r Diagnosis) string {
 	var lines []string
 	for _, f := range r.Findings {
 		lines = append(lines, strings.Join(strings.Fields(f.Check.String()+" "+f.Host+" "+f.Command), " "))

@@ -51,7 +51,7 @@ func (s *Service) knownHosts() (hosts []netip.Addr) {
 }
 
 // lanHosts checks the return routes of knownHosts.
-func (s *Service) lanHosts(ctx context.Context, up []*record.Record) (out Result) {
+func (s *Service) lanHosts(ctx context.Context, up []*record.Record) (out Diagnosis) {
 	hosts := s.knownHosts()
 	if len(hosts) > maxHosts {
 		out.skip("the return routes of %d of %d LAN hosts: use meshd doctor --to HOST", len(hosts)-maxHosts, len(hosts))
@@ -66,12 +66,12 @@ func (s *Service) lanHosts(ctx context.Context, up []*record.Record) (out Result
 
 // duplicates looks for another machine that uses an address of this gateway, and so takes the replies of LAN hosts. It
 // sends an ARP probe (RFC 5227) for each IPv4 address of this gateway in its LANs.
-func (s *Service) duplicates(ctx context.Context, _ []*record.Record) Result {
+func (s *Service) duplicates(ctx context.Context, _ []*record.Record) Diagnosis {
 	return s.duplicatesOn(ctx, "")
 }
 
 // duplicatesOn is duplicates for one interface, or for all interfaces if link is empty.
-func (s *Service) duplicatesOn(ctx context.Context, link string) (out Result) {
+func (s *Service) duplicatesOn(ctx context.Context, link string) (out Diagnosis) {
 	var own []flowtrace.Host   // the ARP probes, which have the sender address 0.0.0.0
 	var subnets []netip.Prefix // the subnet of each probed address
 	for _, i := range s.cfg.Host.Facts().Interfaces {
@@ -130,7 +130,7 @@ func (s *Service) isGateway(addr netip.Addr) bool {
 
 // returnRoutes pings hosts of one address family from this gateway's address, and from an address of another site. It adds
 // a finding to out for each host whose replies to the other site are missing, or whose ARP entry here is wrong.
-func (s *Service) returnRoutes(ctx context.Context, out *Result, up []*record.Record, hosts []netip.Addr) {
+func (s *Service) returnRoutes(ctx context.Context, out *Diagnosis, up []*record.Record, hosts []netip.Addr) {
 	masqueraded := s.cfg.Reconciler.Site().Masqueraded() // in SNAT mode a host needs no return route
 	hosts = slices.DeleteFunc(hosts, func(a netip.Addr) bool { return cidr.CoveredBy(cidr.Host(a), masqueraded) })
 	if len(hosts) == 0 {

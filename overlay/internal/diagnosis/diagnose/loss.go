@@ -40,7 +40,7 @@ func (s *Service) lostProbes(ctx context.Context, r *record.Record) (lost int) {
 }
 
 // losses measures the packet loss on the paths to peers. A path that loses every probe is left to the checks of reachability.
-func (s *Service) losses(ctx context.Context, up []*record.Record) (out Result) {
+func (s *Service) losses(ctx context.Context, up []*record.Record) (out Diagnosis) {
 	var lossy []string
 	for i, lost := range inParallel(up, func(r *record.Record) int { return s.lostProbes(ctx, r) }) {
 		if lost >= lossLimit && lost < lossProbes {

@@ -48,7 +48,7 @@ func (s *Service) largestPassingSize(ctx context.Context, to netip.Addr, limit i
 }
 
 // mtus sends pings of the device's MTU through the tunnels, and reports the peers that only smaller packets reach.
-func (s *Service) mtus(ctx context.Context, up []*record.Record) (out Result) {
+func (s *Service) mtus(ctx context.Context, up []*record.Record) (out Diagnosis) {
 	const noAnswer, unsupported = -1, -2 // results in place of a size
 	var silent, lossy []string
 	smallest := s.cfg.MTU

@@ -11,7 +11,7 @@ import (
 
 // translations looks for SNAT and masquerade rules that rewrite the traffic from the LANs to other sites. For each LAN it
 // injects a ping from a host of that LAN, observes the ping, and drops it before the tunnel.
-func (s *Service) translations(ctx context.Context, up []*record.Record) (out Result) {
+func (s *Service) translations(ctx context.Context, up []*record.Record) (out Diagnosis) {
 	lans := s.lans()
 	for _, lan := range lans[:min(len(lans), maxNamed)] {
 		c := s.newCrossing(meshtypes.Flow{From: hostOf(lan), To: s.remoteHost(up, lan.Addr()), Protocol: "icmp"}, newToken())

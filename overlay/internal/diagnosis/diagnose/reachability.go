@@ -21,7 +21,7 @@ const (
 
 // reachability asks peers whether they reach the gateways that do not answer this gateway. A gateway that a peer reaches
 // is running, so UDP is blocked between that gateway and this gateway.
-func (s *Service) reachability(ctx context.Context, up []*record.Record) (out Result) {
+func (s *Service) reachability(ctx context.Context, up []*record.Record) (out Diagnosis) {
 	// Members such as laptops may be down without a fault, and a member that connects on demand needs no path.
 	silent := slices.DeleteFunc(s.cfg.Registry.Members(), func(r *record.Record) bool {
 		return r.ID == s.cfg.Self.ID || s.alive(r) || s.cfg.Registry.Intermittent(r) || s.cfg.Registry.OnDemand(r.ID)

@@ -64,7 +64,7 @@ const (
 // if the stage could not be tested.
 type tracer struct {
 	*Service
-	Result
+	Diagnosis
 	sourceNamed bool           // the operator has named the source; otherwise the tracer picks a source
 	far         *record.Record // the gateway of the destination; for a destination at this site, a gateway of this site
 	prefix      netip.Prefix   // the prefix that far announces for the destination; invalid if far is only the exit node
@@ -80,16 +80,16 @@ type tracer struct {
 var errLost = errors.New("no answer")
 
 // Trace follows a flow. If the flow has no source, Trace picks a source. It takes up to 20 s.
-func (s *Service) Trace(ctx context.Context, flow meshtypes.Flow) Result {
+func (s *Service) Trace(ctx context.Context, flow meshtypes.Flow) Diagnosis {
 	s.cfg.Host.Check()
-	t := &tracer{Service: s, Result: Result{Flow: flow}, sourceNamed: flow.From.IsValid()}
+	t := &tracer{Service: s, Diagnosis: Diagnosis{Flow: flow}, sourceNamed: flow.From.IsValid()}
 	stages := []func(context.Context) bool{t.source, t.route, t.forwarding, t.acl, t.path, t.farGateway, t.farLAN, t.returnPath}
 	for _, stage := range stages {
 		if !stage(ctx) {
 			break
 		}
 	}
-	return t.Result
+	return t.Diagnosis
 }
 
 // addStage appends a Stage, with the machine at which that stage takes place. It always returns true, so that a stage
@@ -189,7 +189,7 @@ func (t *tracer) ownLAN(ctx context.Context) bool {
 	}
 	// The host answers this gateway's own address. Test whether its replies to other sites also come back.
 	if _, active := t.cfg.Site.Rank(t.Flow.To); active && c.answered() && !t.sourceNamed && c.out != "" {
-		var result Result
+		var result Diagnosis
 		t.returnRoutes(ctx, &result, t.peersUp(), []netip.Addr{t.Flow.To})
 		for i, f := range result.Findings {
 			result.Findings[i] = t.withKnownCause(ctx, f, t.cfg.Map.ToLAN(t.Flow.To), c.out)

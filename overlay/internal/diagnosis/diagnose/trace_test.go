@@ -39,7 +39,7 @@ func stopsIn(kind flowtrace.Kind, hook fw.Hook, passed bool, drops ...fw.Rule) f
 var forwardRule = fw.Rule{Family: "ip", Table: "filter", Chain: "FORWARD", Position: 1, Iptables: "iptables"}
 
 // outcome has the stages that are not ok.
-func outcome(t Result) string {
+func outcome(t Diagnosis) string {
 	var words []string
 	for _, s := range t.Stages {
 		if s.State != passed {
