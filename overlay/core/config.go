@@ -12,6 +12,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/planetmesh/planetmesh/overlay/internal/admission/ca"
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/link"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/mtu"
@@ -334,7 +335,7 @@ func (c Config) virtualUnderlay() bool { return c.ListenPacket != nil || c.Local
 // Bounds of Config.CertificateLifetime.
 const (
 	MinCertificateLifetime = 2 * time.Minute
-	MaxCertificateLifetime = 30 * 24 * time.Hour
+	MaxCertificateLifetime = ca.CertificateLifetime
 )
 
 // Relaying limits what a gateway relays between gateways that have no direct path. The packets

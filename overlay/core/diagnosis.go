@@ -38,11 +38,6 @@ type TraceRequest struct {
 	UDP  bool   // Port is a UDP port, and not a TCP port
 }
 
-// Trace is TraceFlow for a TCP connection to a port of a host, or for a ping if port is 0.
-func (m *Mesh) Trace(ctx context.Context, host string, port uint16) (Diagnosis, error) {
-	return m.TraceFlow(ctx, TraceRequest{To: host, Port: port})
-}
-
 // TraceFlow sends a few packets of a flow as if they came from its source, observes them and their replies at both
 // gateways, and says where they stop. It takes up to 20 s. If no DNS server answers for a name, the result has only findings.
 //

@@ -16,7 +16,7 @@ import (
 type DNS struct{ m *Mesh }
 
 // MaxNames is the maximum length of Names.Hosts.
-const MaxNames = 1024
+const MaxNames = names.MaxHosts
 
 // CheckDomain says why a name cannot be a granted domain.
 func CheckDomain(name string) error { return names.CheckDomain(name) }

@@ -59,7 +59,8 @@ func TestLeafSendsQueriesToTheSiteWithTheLongestDomain(t *testing.T) {
 			if _, err := leaf.Lookup(t.Context(), "dc."+domain); !errors.Is(err, core.ErrNoPath) || g.Status().Counters["api.refused"] == before {
 				t.Errorf("no query for %s has reached %s: %v", domain, g.name(), err)
 			}
-			if d, err := leaf.Trace(t.Context(), "dc."+domain, 0); err != nil || len(d.Findings) != 1 || !strings.Contains(d.Findings[0].Cause, "is not configured") {
+			if d, err := leaf.TraceFlow(t.Context(), core.TraceRequest{To: "dc." + domain}); err != nil || len(d.Findings) != 1 ||
+				!strings.Contains(d.Findings[0].Cause, "is not configured") {
 				t.Errorf("the trace to a name in %s: %+v, %v", domain, d, err)
 			}
 			domain = "x." + domain

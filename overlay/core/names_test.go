@@ -231,7 +231,7 @@ func TestTicketLeadsToAnIssuerWhoseAddressHasChanged(t *testing.T) {
 			var ticket core.Ticket
 			var err error
 			if offline {
-				ticket, err = core.NewTicketWithNames(store, request, []netip.AddrPort{endpoint(0)}, []string{name})
+				ticket, err = core.NewTicket(store, request, []netip.AddrPort{endpoint(0)}, name)
 			} else {
 				m := openAt(underlay(0))
 				ticket, err = m.Ticket(request)

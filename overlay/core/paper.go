@@ -8,7 +8,7 @@ import (
 )
 
 // MaxPaper is the maximum length of the text of a Paper in bytes: 48 KiB.
-const MaxPaper = 48 << 10
+const MaxPaper = ca.MaxSigningRequest
 
 // Paper is a signing request. It goes to root CA keys that are kept offline, and comes back with their signatures.
 // Nothing in it is secret. Its fields show what is signed; changing them has no effect.

@@ -14,7 +14,7 @@ import (
 )
 
 // MaxPolicy is the maximum length of an ACL in bytes.
-const MaxPolicy = 128 << 10
+const MaxPolicy = policy.MaxText
 
 var (
 	// ErrDenied is returned by Mesh.Ping and Mesh.DialContext if the ACL of the destination denies this gateway.

@@ -8,7 +8,7 @@ import (
 )
 
 // MaxDistance is the highest Routing.Distance.
-const MaxDistance = 127
+const MaxDistance = hostnet.MaxDistance
 
 // Routing is the exchange of routes with a routing daemon on this host, such as FRR or BIRD, through the kernel's main
 // table (docs/routing.md). It needs DeviceTUN. The zero value exchanges nothing.

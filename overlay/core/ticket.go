@@ -14,10 +14,10 @@ import (
 )
 
 // DefaultTicketTTL is the lifetime of a ticket whose request sets none.
-const DefaultTicketTTL = 24 * time.Hour
+const DefaultTicketTTL = ca.DefaultTicketTTL
 
 // UnlimitedUses as TicketRequest.Uses admits any number of gateways until the ticket expires.
-const UnlimitedUses = -1
+const UnlimitedUses = trust.UnlimitedUses
 
 // ErrTicketRequest says that a TicketRequest is invalid, or describes a ticket that cannot work.
 var ErrTicketRequest = ca.ErrTicketRequest
@@ -112,14 +112,10 @@ func (m *Mesh) Ticket(req TicketRequest) (Ticket, error) {
 	return wrapTicket(m.membership.NewTicket(req))
 }
 
-// NewTicket makes a ticket from the state of a gateway that is not running; seeds are the endpoints that it will
-// have. Errors are those of Mesh.Ticket, and ErrStateInUse if the gateway is running.
-func NewTicket(store Store, req TicketRequest, seeds []netip.AddrPort) (Ticket, error) {
-	return NewTicketWithNames(store, req, seeds, nil)
-}
-
-// NewTicketWithNames is NewTicket for a gateway that has Config.EndpointNames. The ticket contains the first four names.
-func NewTicketWithNames(store Store, req TicketRequest, seeds []netip.AddrPort, names []string) (Ticket, error) {
+// NewTicket makes a ticket from the state of a gateway that is not running. seeds are the endpoints that it will have, and
+// names its Config.EndpointNames, of which the ticket contains the first four. Errors are those of Mesh.Ticket, and
+// ErrStateInUse if the gateway is running.
+func NewTicket(store Store, req TicketRequest, seeds []netip.AddrPort, names ...string) (Ticket, error) {
 	for _, name := range names {
 		if _, _, err := ParseHostPort(name); err != nil {
 			return Ticket{}, fmt.Errorf("%w: the name %q %w", ErrTicketRequest, name, err)

@@ -2,7 +2,6 @@ package core
 
 import (
 	"context"
-	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/diagnosis/wanemu"
 	"github.com/planetmesh/planetmesh/planet"
@@ -16,13 +15,7 @@ type TestBed struct{ m *Mesh }
 func (m *Mesh) TestBed() *TestBed { return &TestBed{m} }
 
 // Everywhere is "*": every other site as Impairment.To, and every organisation in Config.ImpairAllow.
-const Everywhere = "*"
-
-// Limits of impairments.
-const (
-	MaxImpairments = 1024 // at one gateway; equals planet.MaxSites
-	MaxImpairTime  = 30 * 24 * time.Hour
-)
+const Everywhere = wanemu.Everywhere
 
 // ErrImpairment is wrapped by the errors for an invalid ImpairRequest.
 var ErrImpairment = wanemu.ErrImpairment

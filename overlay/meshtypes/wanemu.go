@@ -24,7 +24,7 @@ type Impairment struct {
 type ImpairRequest struct {
 	// Impairments replace the existing impairments with the same To.
 	Impairments []Impairment `json:"impairments,omitempty"`
-	// For is how long the impairments last, up to MaxImpairTime. They also end when their gateway stops.
+	// For is how long the impairments last, up to 30 days. They also end when their gateway stops.
 	For time.Duration `json:"forNanos,omitempty"`
 	// Clear removes the impairments with the same To instead. It removes all impairments if Impairments or a To is empty.
 	Clear bool `json:"clear,omitempty"`

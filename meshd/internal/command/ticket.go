@@ -180,7 +180,7 @@ func offlineTicket(ctx context.Context, c *conf.Config, req core.TicketRequest, 
 			"start it (meshd run), or give the address at which it will be reachable: --endpoint ADDRESS:PORT",
 		)
 	}
-	t, err := core.NewTicketWithNames(core.OpenDir(c.State), req, seeds, c.EndpointNames)
+	t, err := core.NewTicket(core.OpenDir(c.State), req, seeds, c.EndpointNames...)
 	if errors.Is(err, core.ErrStateInUse) {
 		return ctl.Ticket{}, cli.Hint(err, "give the run directory of the daemon that uses this state: --run DIR")
 	}

@@ -17,7 +17,7 @@ import (
 	"github.com/planetmesh/planetmesh/planet"
 )
 
-// Package overlay exports these constants as Everywhere, MaxImpairments and MaxImpairTime.
+// The wildcard and the limits of impairments.
 const (
 	Everywhere     = "*"                 // all other sites as a destination, and all organisations in Config.Allow
 	MaxImpairments = planet.MaxSites     // on one gateway
