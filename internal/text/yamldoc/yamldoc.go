@@ -47,11 +47,15 @@ func Root(text []byte) (*yaml.Node, *Fault) {
 // codeFence matches a line that YAML would append to the value before it, if the line is indented.
 var codeFence = regexp.MustCompile("(?m)^[ \t]*```[a-zA-Z]*[ \t]*$")
 
+// apostrophe matches the typographic apostrophe within a word, which cannot be meant as a quote.
+var apostrophe = regexp.MustCompile("\\pL\u2019\\pL")
+
 // curlyQuote refuses the first unquoted key or value in or below n that has a curly quote. The author has meant a
 // straight quote, but YAML would make the character a part of the value.
 func curlyQuote(n *yaml.Node) *Fault {
 	const quotedOrBlock = yaml.SingleQuotedStyle | yaml.DoubleQuotedStyle | yaml.LiteralStyle | yaml.FoldedStyle
-	if n.Style&quotedOrBlock == 0 && plaintext.Quotes(n.Value) != n.Value {
+	value := apostrophe.ReplaceAllString(n.Value, "")
+	if n.Style&quotedOrBlock == 0 && plaintext.Quotes(value) != value {
 		return &Fault{Line: n.Line, Problem: "a curly quote", Want: `straight quotes (" or ') around the value`}
 	}
 	for _, child := range n.Content {

@@ -79,6 +79,14 @@ func TestQuotesWithinAQuotedValueStay(t *testing.T) {
 	}
 }
 
+func TestAnApostropheWithinAWordStays(t *testing.T) {
+	const path = "/home/anna\u2019s/hosts"
+	root, fault := Root([]byte(path))
+	if fault != nil || root.Value != path {
+		t.Errorf("got %+v, %+v, want %q", root, fault, path)
+	}
+}
+
 func TestFaultsNameLineAndCause(t *testing.T) {
 	const saveAs = `the file saved as UTF-8; editors offer that under "Save as" or "Encoding"`
 	const straight = `straight quotes (" or ') around the value`
@@ -89,7 +97,7 @@ func TestFaultsNameLineAndCause(t *testing.T) {
 		"a legacy code page": {"a: b\n# B\xfcro\n", Fault{Line: 2, Problem: "is not UTF-8, but perhaps Windows-1252", Want: saveAs}},
 		"a code fence":       {"a: b\n  ```\n", Fault{Line: 2, Problem: "a code fence of Markdown", Want: "the file without that line"}},
 		"curly quotes":       {"a: b\nc: [\u201cd\u201d]\n", Fault{Line: 2, Problem: "a curly quote", Want: straight}},
-		"a curly apostrophe": {"a: Peter\u2019s\n", Fault{Line: 1, Problem: "a curly quote", Want: straight}},
+		"curly apostrophes":  {"a: \u2018Peter\u2019\n", Fault{Line: 1, Problem: "a curly quote", Want: straight}},
 		"a tab":              {"log:\n\tlevel: info\n", Fault{Line: 2, Problem: "a tab in the indentation", Want: "spaces"}},
 		"two documents":      {"a: b\n---\nc: d\n", Fault{Line: 2, Problem: "a second document begins here", Want: "one document in a file"}},
 		"no YAML":            {"a: b: c\n", Fault{Line: 0, Problem: "not YAML: mapping values are not allowed in this context", Want: ""}},

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"net/http"
 
 	"github.com/spf13/cobra"
 
@@ -44,6 +45,9 @@ func checkRotateGateway(t *target, _ []string) (change, error) {
 		},
 		act: func() error {
 			_, err := ctl.Rotate.Do(t.cmd.Context(), t.client, ctl.None{})
+			if refusal, ok := errors.AsType[*ctl.Error](err); ok && refusal.Status < http.StatusInternalServerError {
+				return err // the daemon has changed nothing
+			}
 			return cli.Hint(err, "meshd status shows which ID is in use; if it is the old one, repeat the command")
 		},
 		verify: t.shownBy(func(s ctl.Status) (string, error) {

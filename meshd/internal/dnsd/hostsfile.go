@@ -53,6 +53,17 @@ func (f *hostsFile) names(c conf.DNS) (names core.Names, found []core.Finding) {
 	return names, found
 }
 
+// CheckHostsFile returns an error if a gateway would publish no name of the hosts file of c. A missing file is no error,
+// because a DHCP server may write it later, and neither is a file that only the gateway's user may read.
+func CheckHostsFile(c conf.DNS) error {
+	f := hostsFile{path: c.HostsFile}
+	err := f.update(core.MaxNames - len(c.Hosts))
+	if err == nil || errors.Is(err, fs.ErrNotExist) || errors.Is(err, fs.ErrPermission) {
+		return nil
+	}
+	return fmt.Errorf("dns.hostsFile: %w", err)
+}
+
 // update reads the file if it has changed. room is the most names that the file may have. After an error, f is unchanged.
 func (f *hostsFile) update(room int) error {
 	if f.path == "" {

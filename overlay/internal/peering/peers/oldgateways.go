@@ -17,7 +17,8 @@ import (
 // ErrOldGateway says that a change is refused, because a gateway that must follow the change is too old.
 var ErrOldGateway = errors.New("these gateways run a release before 0.6.0")
 
-const oldGatewayFix = "upgrade each of them to 0.6.0 (docs/upgrading.md), or remove it with meshd remove"
+const oldGatewayFix = "upgrade each of them to 0.6.0 (docs/upgrading.md), or remove it with meshd remove; " +
+	"if another organisation does neither, meshd remove --org removes that organisation"
 
 // CheckReleases returns ErrOldGateway if another member runs a release before 0.6.0, and concerned is true for its record.
 func (g *Registry) CheckReleases(concerned func(*record.Record) bool) error {
