@@ -22,9 +22,10 @@ var (
 	runs     = flag.Int("runs", 5, "runs for each count and delay")
 	counts   = flag.String("counts", "4,20,100", "numbers of containers")
 	delays   = flag.String("delays", "100ms,300ms,500ms", "one-way delays between sites")
-	manifest = flag.String("manifest", "lab/experiment/deployment.yaml", "a Deployment named and labelled experiment, with $COUNT and $IMAGE in it")
-	out      = flag.String("out", "results", "directory for runs.csv, table.md and plot.svg")
-	image    = flag.String("image", kubelab.WebImage, "container image")
+	manifest = flag.String("manifest", "lab/experiment/deployment.yaml",
+		"a Deployment named and labelled experiment, with $COUNT and $IMAGE in it")
+	out   = flag.String("out", "results", "directory for runs.csv, table.md and plot.svg")
+	image = flag.String("image", kubelab.WebImage, "container image")
 )
 
 // trial is one run.

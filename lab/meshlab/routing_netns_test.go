@@ -71,7 +71,8 @@ func testRecipe(t *testing.T, daemon, protocol string) {
 		testwait.Until(t, func() error {
 			s := mustStatus(t, c.Lab, "gw-a").Self.Routes
 			routes := routesTo(t, c.Lab, "gw-zurich")
-			if strings.Contains(routes, prefix) != want || slices.ContainsFunc(s, func(r core.Route) bool { return r.Prefix.String() == prefix }) != want {
+			if strings.Contains(routes, prefix) != want ||
+				slices.ContainsFunc(s, func(r core.Route) bool { return r.Prefix.String() == prefix }) != want {
 				return fmt.Errorf("gw-a announces %v, and gw-zurich has\n%s\nwant %s: %v", s, routes, prefix, want)
 			}
 			return nil

@@ -115,7 +115,8 @@ func TestAttacksFailAreCountedAndAudited(t *testing.T) {
 					t.Error("refusals before the attack")
 				}
 				a.make(w, m)
-				w.until(2*time.Minute, "counted and audited", func() bool { return count(w.meshes[0], a.counter) > 0 && w.audited(0, core.EventRefused, a.audit) })
+				w.until(2*time.Minute, "counted and audited",
+					func() bool { return count(w.meshes[0], a.counter) > 0 && w.audited(0, core.EventRefused, a.audit) })
 			})
 		})
 	}

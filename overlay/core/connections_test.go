@@ -158,7 +158,8 @@ func TestIPv4FollowsTheAnnouncedPrefixes(t *testing.T) {
 		}
 		for _, network := range []string{"tcp", "udp"} {
 			_, err := p.b.DialContext(t.Context(), network, "10.1.0.1:80")
-			if !errors.Is(err, core.ErrNoIPv4) || !errors.Is(err, syscall.ENETUNREACH) || !strings.Contains(err.Error(), "this gateway has no IPv4 address") {
+			if !errors.Is(err, core.ErrNoIPv4) || !errors.Is(err, syscall.ENETUNREACH) ||
+				!strings.Contains(err.Error(), "this gateway has no IPv4 address") {
 				t.Errorf("%s: got %v", network, err)
 			}
 		}

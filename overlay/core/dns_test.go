@@ -88,7 +88,8 @@ func TestQueriesDoNotQueueOnALongPath(t *testing.T) {
 		defer w.stop()
 		w.start(1)
 		w.waitUp(time.Minute)
-		if _, err := w.meshes[0].WidenGrant(t.Context(), core.WidenRequest{Gateway: "gw-site0", Roles: core.Roles{Domains: []string{"corp.example"}}}); err != nil {
+		if _, err := w.meshes[0].WidenGrant(t.Context(),
+			core.WidenRequest{Gateway: "gw-site0", Roles: core.Roles{Domains: []string{"corp.example"}}}); err != nil {
 			t.Fatal(err)
 		}
 		time.Sleep(2 * time.Minute) // the connection between the gateways has closed

@@ -100,7 +100,8 @@ func TestEphemeralMembersLeaveNothingBehind(t *testing.T) {
 		if got := w.issuer(0).Tickets(); len(got) != 1 || got[0].Joins != 2 || got[0].Members != 0 {
 			t.Errorf("tickets: %+v, want 2 joins and no member", got)
 		}
-		if got := w.meshes[0].Trust().Events(time.Time{})[audited:]; len(got) != 2 || got[0].Kind != core.EventEphemeral || got[1].Gateway != "ci-2" {
+		if got := w.meshes[0].Trust().Events(time.Time{})[audited:]; len(got) != 2 || got[0].Kind != core.EventEphemeral ||
+			got[1].Gateway != "ci-2" {
 			t.Errorf("audit log: %+v, want only the two joins", got)
 		}
 		w.lose(0)
@@ -237,7 +238,8 @@ func TestEphemeralMemberWithoutAnIssuerStops(t *testing.T) {
 		w := newIssuer(t)
 		defer w.stop()
 		ticket := w.mustTicket(core.TicketRequest{Site: "job", Ephemeral: true})
-		ahead := core.JoinOptions{ListenPacket: w.network.Host(underlay(1)).ListenPacket, Now: func() time.Time { return time.Now().Add(time.Hour) }}
+		ahead := core.JoinOptions{ListenPacket: w.network.Host(underlay(1)).ListenPacket,
+			Now: func() time.Time { return time.Now().Add(time.Hour) }}
 		member := w.oneMore()
 		_, err := core.Join(t.Context(), w.stores[member], ticket, ahead)
 		w.refuses(err, "correct this clock")

@@ -29,7 +29,8 @@ func TestGatewayThatWasShutDownIsNotUp(t *testing.T) {
 			return slices.ContainsFunc(w.meshes[0].Status().Warnings, func(line string) bool { return strings.Contains(line, "was shut down") })
 		}
 		up := func() bool {
-			return slices.ContainsFunc(w.meshes[0].Status().Peers, func(p core.PeerStatus) bool { return p.Site == "site1" && p.State == core.PeerUp })
+			return slices.ContainsFunc(w.meshes[0].Status().Peers,
+				func(p core.PeerStatus) bool { return p.Site == "site1" && p.State == core.PeerUp })
 		}
 		w.issuer(0) // opens a stream connection to the other issuer
 		w.lose(1)

@@ -69,7 +69,8 @@ func poolSite(name, prefix string) core.DeclaredSite {
 }
 
 func gatewaySite(name, prefix string) core.DeclaredSite {
-	return core.DeclaredSite{Name: name, Gateways: []core.DeclaredGateway{{Name: "gw-" + name, Prefixes: []netip.Prefix{netip.MustParsePrefix(prefix)}}}}
+	return core.DeclaredSite{Name: name,
+		Gateways: []core.DeclaredGateway{{Name: "gw-" + name, Prefixes: []netip.Prefix{netip.MustParsePrefix(prefix)}}}}
 }
 
 // randomEdit returns a file with other rules, and with some other grants, gateways and pools. Its prefixes may collide.
@@ -156,7 +157,8 @@ func (w *world) killDuringApply(r *rand.Rand) (outcome string) {
 	before := w.export()
 	after := randomEdit(r, before, false)
 	if _, err := w.meshes[0].Trust().PlanFile(w.t.Context(), after, core.FileOptions{}); err != nil {
-		if _, err := w.meshes[0].Trust().ApplyFile(w.t.Context(), after, core.FileOptions{}); err == nil || content(w.export()) != content(before) {
+		if _, err := w.meshes[0].Trust().ApplyFile(w.t.Context(), after, core.FileOptions{}); err == nil ||
+			content(w.export()) != content(before) {
 			w.t.Fatalf("apply does not refuse what plan refuses:\n%s", content(after))
 		}
 		return "refused"
@@ -415,7 +417,8 @@ func TestStaleFileIsRefusedAtEveryIssuer(t *testing.T) {
 		stale := f
 		f.ACL = "allow from any to any tcp 443\n"
 		w.mustApply(0, f, anna)
-		if _, err := w.applyFile(1, stale, ben); !errors.Is(err, core.ErrStaleFile) || !strings.Contains(err.Error(), "tcp 22: removed by the file of anna") {
+		if _, err := w.applyFile(1, stale, ben); !errors.Is(err, core.ErrStaleFile) ||
+			!strings.Contains(err.Error(), "tcp 22: removed by the file of anna") {
 			t.Errorf("the stale file: %v", err)
 		}
 		f.ACL += "allow from any to any udp\n" // after git pull
@@ -614,7 +617,8 @@ func TestClosedOrganisationDeniesOthersFromItsFirstPacket(t *testing.T) {
 		w.must(err)
 		w.start(0)
 		f := w.export()
-		if plan, err := w.meshes[0].Trust().PlanFile(t.Context(), f, core.FileOptions{}); err != nil || plan.Signs || plan.First || plan.NeedsConsent {
+		if plan, err := w.meshes[0].Trust().PlanFile(t.Context(), f, core.FileOptions{}); err != nil || plan.Signs || plan.First ||
+			plan.NeedsConsent {
 			t.Errorf("the first export has the plan %+v, with error %v", plan, err)
 		}
 		if want := core.CloseDocument(core.Document{}); !f.DefaultDeny || !reflect.DeepEqual(f.Imports, want.Imports) {

@@ -77,14 +77,16 @@ func (w *world) routesTo(prefix, gateway string, at ...int) {
 }
 
 func (w *world) audited(i int, kind core.EventKind, text string) bool {
-	return slices.ContainsFunc(w.meshes[i].Trust().Events(time.Time{}), func(e core.Event) bool { return e.Kind == kind && strings.Contains(e.Text, text) })
+	return slices.ContainsFunc(w.meshes[i].Trust().Events(time.Time{}),
+		func(e core.Event) bool { return e.Kind == kind && strings.Contains(e.Text, text) })
 }
 
 func TestMeshOutlivesItsFounder(t *testing.T) {
 	testwait.Long(t)
 	t.Parallel()
 	withTwoIssuers(t, func(t *testing.T, w *world) {
-		if _, err := w.meshes[2].Ticket(core.TicketRequest{Site: "x"}); !errors.Is(err, core.ErrNotIssuer) || !slices.Equal(w.meshes[2].Status().Self.Issuers, []string{"gw-site0", "gw-site1"}) {
+		if _, err := w.meshes[2].Ticket(core.TicketRequest{Site: "x"}); !errors.Is(err, core.ErrNotIssuer) ||
+			!slices.Equal(w.meshes[2].Status().Self.Issuers, []string{"gw-site0", "gw-site1"}) {
 			t.Errorf("ticket at a member: %v", err)
 		}
 		if err := w.meshes[1].Trust().AddIssuer(t.Context(), "gw-site2"); !errors.Is(err, core.ErrNoAuthority) {
@@ -112,7 +114,8 @@ func TestIssuersKeepOneLedger(t *testing.T) {
 	t.Parallel()
 	withTwoIssuers(t, func(t *testing.T, w *world) {
 		w.mustTicket(core.TicketRequest{Site: "promised", Prefixes: mustPrefixes(t, "10.9.0.0/16")})
-		if _, err := w.meshes[1].Ticket(core.TicketRequest{Site: "late", Prefixes: mustPrefixes(t, "10.9.1.0/24")}); !errors.As(err, new(*core.OverlapError)) {
+		if _, err := w.meshes[1].Ticket(core.TicketRequest{Site: "late", Prefixes: mustPrefixes(t, "10.9.1.0/24")}); !errors.As(err,
+			new(*core.OverlapError)) {
 			t.Errorf("what the other one has promised: %v", err)
 		}
 		// A LAN is renumbered, each step at another issuer.

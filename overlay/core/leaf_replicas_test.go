@@ -134,7 +134,8 @@ func TestIssuerKnowsLeavesWithoutASession(t *testing.T) {
 		}
 		w.must(issuer.Trust().SetPolicy("deny from site:site1 to site:app"))
 		for from, want := range map[string]bool{"10.1.0.1": false, "10.2.0.1": true} {
-			v, err := issuer.Trust().Judge(t.Context(), core.Flow{From: netip.MustParseAddr(from), To: leaf.Self().Address, Protocol: "tcp", Port: 7})
+			v, err := issuer.Trust().Judge(t.Context(),
+				core.Flow{From: netip.MustParseAddr(from), To: leaf.Self().Address, Protocol: "tcp", Port: 7})
 			if err != nil || v.Allow != want {
 				t.Errorf("from %s: %+v, %v", from, v, err)
 			}

@@ -49,9 +49,11 @@ func withLeaves(t *testing.T, gateways int, test func(*testing.T, *leafMesh)) {
 		w := &leafMesh{t: t, network: overlaytest.NewNetwork(overlaytest.Options{Link: overlaytest.Link{Delay: leafRTT / 2}})}
 		w.gateways = []*node{(&node{w: w, host: w.network.Host(w.address()), store: mustInit(t, "site0", "10.0.0.1/32")}).start()}
 		for i := 1; i < gateways; i++ {
-			w.gateways = append(w.gateways, w.join(w.newTicket(core.TicketRequest{Site: fmt.Sprint("site", i), Prefixes: mustPrefixes(t, fmt.Sprintf("10.%d.0.0/24", i))})))
+			w.gateways = append(w.gateways,
+				w.join(w.newTicket(core.TicketRequest{Site: fmt.Sprint("site", i), Prefixes: mustPrefixes(t, fmt.Sprintf("10.%d.0.0/24", i))})))
 		}
-		w.ticket = w.newTicket(core.TicketRequest{Site: "app", Uses: core.UnlimitedUses, Leaf: true, Pool: netip.MustParsePrefix("10.200.0.0/16")})
+		w.ticket = w.newTicket(core.TicketRequest{Site: "app", Uses: core.UnlimitedUses, Leaf: true,
+			Pool: netip.MustParsePrefix("10.200.0.0/16")})
 		time.Sleep(5 * time.Second)
 		test(t, w)
 	})
@@ -381,7 +383,8 @@ func TestLeafAttachesToGatewaysBehindNATs(t *testing.T) {
 	withLeaves(t, 1, func(_ *testing.T, w *leafMesh) {
 		for i := range 4 {
 			nat := w.network.NAT(w.address(), overlaytest.NATOptions{})
-			w.joinAt(nat.Host(netip.AddrFrom4([4]byte{172, 16, byte(i), 2})), w.newTicket(core.TicketRequest{Site: fmt.Sprint("nat", i), Prefixes: mustPrefixes(t, fmt.Sprintf("10.1.%d.1/32", i))}))
+			w.joinAt(nat.Host(netip.AddrFrom4([4]byte{172, 16, byte(i), 2})),
+				w.newTicket(core.TicketRequest{Site: fmt.Sprint("nat", i), Prefixes: mustPrefixes(t, fmt.Sprintf("10.1.%d.1/32", i))}))
 		}
 		time.Sleep(10 * time.Second)
 		a := w.join(w.ticket)

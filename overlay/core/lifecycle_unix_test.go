@@ -29,7 +29,8 @@ func TestExposedKeyFilesAreRefused(t *testing.T) {
 					t.Fatal(err)
 				}
 				err := w.mustNotOpen(name, cfg)
-				if !errors.Is(err, core.ErrStateExposed) || !strings.Contains(err.Error(), path) || !strings.Contains(err.Error(), fmt.Sprintf("%04o", mode)) {
+				if !errors.Is(err, core.ErrStateExposed) || !strings.Contains(err.Error(), path) ||
+					!strings.Contains(err.Error(), fmt.Sprintf("%04o", mode)) {
 					t.Errorf("%s with mode %o: got %v, want ErrStateExposed with path and mode", name, mode, err)
 				}
 				if err := os.Chmod(path, 0o600); err != nil {

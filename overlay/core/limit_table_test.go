@@ -21,7 +21,8 @@ import (
 // TestManualHasTheSizeLimitsOfTheCode compares the table in docs/reference/requirements.md with the constants. "make limits" writes it.
 func TestManualHasTheSizeLimitsOfTheCode(t *testing.T) {
 	unlisted := make(map[string]int)
-	for _, l := range mustOpen(t, core.Config{Store: mustInit(t, "a", "10.1.0.1/32"), Device: core.DeviceNone, LocalAddrs: loopback}).Limits() {
+	for _, l := range mustOpen(t,
+		core.Config{Store: mustInit(t, "a", "10.1.0.1/32"), Device: core.DeviceNone, LocalAddrs: loopback}).Limits() {
 		unlisted[l.Name] = l.Max
 	}
 	gauge := func(name string) int {

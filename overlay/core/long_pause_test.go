@@ -26,7 +26,8 @@ func TestIssuerThatWasOffCertifiesItself(t *testing.T) {
 				t.Errorf("after %v: certified until %v; warnings %q", off, s.Self.NotAfter, s.Warnings)
 			}
 		}
-		if _, err := core.Open(t.Context(), w.config(1)); err == nil || !strings.Contains(err.Error(), "meshd ticket --site site1 --gateway gw-site1 --prefix 10.1.0.0/16") {
+		if _, err := core.Open(t.Context(), w.config(1)); err == nil ||
+			!strings.Contains(err.Error(), "meshd ticket --site site1 --gateway gw-site1 --prefix 10.1.0.0/16") {
 			t.Errorf("the error does not name the fix: %v", err)
 		}
 		w.letIn(0, "site1", "gw-site1", "10.1.0.0/16")

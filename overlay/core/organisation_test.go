@@ -185,7 +185,8 @@ func TestTwoOfThreeSignWhatTouchesTheWhole(t *testing.T) {
 		w.routesTo("10.0.0.0/24", "gw-eth-main", 1, 2)
 
 		// The founder is one among equals.
-		w.must(w.meshes[kyoto].Trust().Install(t.Context(), w.signed(kyoto, core.PaperRequest{Organisation: paper.Founder, Remove: true}, keys[1:]...)))
+		w.must(w.meshes[kyoto].Trust().Install(t.Context(),
+			w.signed(kyoto, core.PaperRequest{Organisation: paper.Founder, Remove: true}, keys[1:]...)))
 		w.routesTo("10.0.0.0/24", "", 1, 2)
 	})
 }

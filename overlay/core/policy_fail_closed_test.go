@@ -20,7 +20,8 @@ func TestGatewayThatJoinedBeforeThePolicyLetsNobodyInUntilItHasIt(t *testing.T) 
 			defer w.stop()
 			o, first := w.kyoto()
 			kyoto, late := w.oneMore(), w.oneMore()
-			_, err := core.Join(t.Context(), w.stores[kyoto], w.mustTicket(core.TicketRequest{Site: o.Name, SitePrefix: o.SitePrefix, Prefixes: o.Ranges}),
+			_, err := core.Join(t.Context(), w.stores[kyoto],
+				w.mustTicket(core.TicketRequest{Site: o.Name, SitePrefix: o.SitePrefix, Prefixes: o.Ranges}),
 				core.JoinOptions{ListenPacket: w.config(kyoto).ListenPacket, First: first})
 			w.must(err)
 			w.startAll(kyoto)

@@ -21,7 +21,8 @@ func (w *world) mustPolice(issuer int, text string, behind ...string) {
 }
 
 func (w *world) judge(at int, from, to string) (core.Verdict, error) {
-	return w.meshes[at].Trust().Judge(w.t.Context(), core.Flow{From: netip.MustParseAddr(from), To: netip.MustParseAddr(to), Protocol: "tcp", Port: 22})
+	return w.meshes[at].Trust().Judge(w.t.Context(),
+		core.Flow{From: netip.MustParseAddr(from), To: netip.MustParseAddr(to), Protocol: "tcp", Port: 22})
 }
 
 func TestPolicyIsEachOrganisationsOwnAndOutlastsRecovery(t *testing.T) {

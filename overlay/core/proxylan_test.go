@@ -76,7 +76,8 @@ func echoes(ctx context.Context, t *testing.T, from *core.Mesh, network, address
 
 func TestProxyLAN(t *testing.T) {
 	ctx := testwait.Context(t)
-	gateway := mustOpen(t, core.Config{Store: mustInit(t, "lan", "192.168.20.0/24", "192.168.21.0/24", "2001:db8:20::/64"), LocalAddrs: loopback})
+	gateway := mustOpen(t,
+		core.Config{Store: mustInit(t, "lan", "192.168.20.0/24", "192.168.21.0/24", "2001:db8:20::/64"), LocalAddrs: loopback})
 	if err := gateway.Trust().SetPolicy("deny from site:client to any tcp 22\ndeny from site:client to any udp 22"); err != nil {
 		t.Fatal(err)
 	}

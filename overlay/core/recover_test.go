@@ -57,7 +57,8 @@ func TestRecoveryAfterALossTakesAlongWhoWasAway(t *testing.T) {
 		w.lose(3)
 		next := w.mustRecover(1, core.RecoverRequest{Secret: secret, Without: []string{"gw-site0"}}, "gw-site3")
 		for wrong, want := range map[core.Secret]string{secret: "it was used", core.NewRecoverySecret(): "mistyped", {}: "want 43"} {
-			if _, err := w.meshes[2].Trust().Recover(t.Context(), core.RecoverRequest{Secret: wrong}); !errors.Is(err, core.ErrRecoverySecret) || !strings.Contains(err.Error(), want) {
+			if _, err := w.meshes[2].Trust().Recover(t.Context(), core.RecoverRequest{Secret: wrong}); !errors.Is(err, core.ErrRecoverySecret) ||
+				!strings.Contains(err.Error(), want) {
 				t.Errorf("%v, want %q", err, want)
 			}
 		}
@@ -94,10 +95,12 @@ func TestRecoveryCarriesOverNothingOfAThief(t *testing.T) {
 			w.meshes[accomplice], err = core.Open(t.Context(), cfg)
 			w.must(err)
 			w.until(3*time.Minute, "a refusal", func() bool {
-				return slices.ContainsFunc(w.meshes[1].Trust().Events(time.Time{}), func(e core.Event) bool { return e.Kind == core.EventRefused && e.Gateway == "gw-accomplice" })
+				return slices.ContainsFunc(w.meshes[1].Trust().Events(time.Time{}),
+					func(e core.Event) bool { return e.Kind == core.EventRefused && e.Gateway == "gw-accomplice" })
 			})
 			time.Sleep(30 * time.Second) // virtual
-			if w.audited(accomplice, core.EventCertified, "") || carrier(w.meshes[2], "10.0.0.0/16") != "" || stolen && carrier(w.meshes[2], "10.66.0.0/16") != "" {
+			if w.audited(accomplice, core.EventCertified, "") || carrier(w.meshes[2], "10.0.0.0/16") != "" || stolen &&
+				carrier(w.meshes[2], "10.66.0.0/16") != "" {
 				t.Errorf("stolen %v: the thief is in: %s", stolen, picture(w.meshes[2]))
 			}
 			for len(events) > 0 {
@@ -173,7 +176,8 @@ func TestRecoveryIsRefusedBetweenAKeyRotationAndTheRestart(t *testing.T) {
 	withSecret(t, func(t *testing.T, w *world, secret core.Secret) {
 		req := w.planned(1, core.RecoverRequest{Secret: secret})
 		w.must(w.meshes[1].Trust().Rotate(t.Context()))
-		if _, err := w.meshes[1].Trust().Recover(t.Context(), req); !errors.Is(err, core.ErrClosed) || errors.Is(err, core.ErrRecoveryUnfinished) {
+		if _, err := w.meshes[1].Trust().Recover(t.Context(), req); !errors.Is(err, core.ErrClosed) ||
+			errors.Is(err, core.ErrRecoveryUnfinished) {
 			t.Errorf("got %v, want %v", err, core.ErrClosed)
 		}
 		if err := w.meshes[1].Close(); !errors.Is(err, core.ErrRotated) {

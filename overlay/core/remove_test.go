@@ -38,7 +38,8 @@ func TestRemovedGatewayStaysOutAndLeavesItsPlace(t *testing.T) {
 				must(meshes[i].Close())
 			}
 			host := network.Host(overlaytest.Underlay(i))
-			m, err := core.Open(t.Context(), core.Config{Store: stores[i], Device: core.DeviceNone, Port: 1, ListenPacket: host.ListenPacket, LocalAddrs: host.Addrs})
+			m, err := core.Open(t.Context(),
+				core.Config{Store: stores[i], Device: core.DeviceNone, Port: 1, ListenPacket: host.ListenPacket, LocalAddrs: host.Addrs})
 			must(err)
 			meshes[i] = m
 		}

@@ -23,7 +23,8 @@ func TestRestoreDoesNotRollThePolicyBack(t *testing.T) {
 				defer w.stop()
 				o, first := w.kyoto()
 				kyoto := w.oneMore() // the only gateway of its organisation
-				_, err := core.Join(t.Context(), w.stores[kyoto], w.mustTicket(core.TicketRequest{Site: o.Name, SitePrefix: o.SitePrefix, Prefixes: o.Ranges}),
+				_, err := core.Join(t.Context(), w.stores[kyoto],
+					w.mustTicket(core.TicketRequest{Site: o.Name, SitePrefix: o.SitePrefix, Prefixes: o.Ranges}),
 					core.JoinOptions{ListenPacket: w.config(kyoto).ListenPacket, First: first})
 				w.must(err)
 				w.start(kyoto)

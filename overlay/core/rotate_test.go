@@ -30,7 +30,8 @@ func TestEveryGatewayGetsNewKeys(t *testing.T) {
 		}
 		time.Sleep(2 * time.Minute) // virtual
 		for i, m := range w.meshes {
-			if s := m.Status(); len(s.Warnings) > 0 || len(s.Self.Issuers) != 2 || w.audited(i, core.EventConflict, "") || w.audited(i, core.EventReplaced, "") {
+			if s := m.Status(); len(s.Warnings) > 0 || len(s.Self.Issuers) != 2 || w.audited(i, core.EventConflict, "") ||
+				w.audited(i, core.EventReplaced, "") {
 				t.Errorf("gateway %d: %q, issuers %v, %+v", i, s.Warnings, s.Self.Issuers, m.Trust().Events(time.Time{}))
 			}
 		}

@@ -63,7 +63,8 @@ func TestKnownPrefixesIncludeASiteThatHasNotAnsweredSinceTheStart(t *testing.T) 
 		store := mustInit(t, "a", "10.1.0.0/24")
 		a := p.open(0, store)
 		b := p.open(1, p.join(a, 1, "b", "10.2.0.0/24", "10.3.0.0/24"))
-		if err := errors.Join(b.SetRoutes(t.Context(), []core.Route{{Prefix: netip.MustParsePrefix("10.2.0.0/24")}}), b.SetAttachedPrefixes(mustPrefixes(t, "10.3.0.0/24"))); err != nil {
+		if err := errors.Join(b.SetRoutes(t.Context(), []core.Route{{Prefix: netip.MustParsePrefix("10.2.0.0/24")}}),
+			b.SetAttachedPrefixes(mustPrefixes(t, "10.3.0.0/24"))); err != nil {
 			t.Fatal(err)
 		}
 		want := mustPrefixes(t, "10.1.0.0/24", "10.2.0.0/24", "10.3.0.0/24")

@@ -87,7 +87,8 @@ func TestTicketFollowsTheNameOfItsIssuer(t *testing.T) {
 		issuer.start()
 
 		noDNS := func(context.Context, string) ([]netip.Addr, error) { return nil, errors.New("no such host") }
-		if _, err := w.tryJoin(ticket, core.JoinOptions{LookupHost: noDNS}); !errors.Is(err, core.ErrNoPath) || !strings.Contains(err.Error(), "no such host") {
+		if _, err := w.tryJoin(ticket, core.JoinOptions{LookupHost: noDNS}); !errors.Is(err, core.ErrNoPath) ||
+			!strings.Contains(err.Error(), "no such host") {
 			t.Errorf("without DNS: %v", err)
 		}
 		member, err := w.tryJoin(ticket, core.JoinOptions{LookupHost: lookUp})
@@ -200,7 +201,8 @@ func TestOwnerAndJoinSayThatAStandbyLacksTheTicket(t *testing.T) {
 			t.Errorf("want a warning for the second ticket alone, got:\n%s", got)
 		}
 		w.gateways[1].start()
-		if _, err := w.tryJoin(ticket, core.JoinOptions{}); !errors.Is(err, core.ErrNoPath) || !strings.Contains(err.Error(), "have received the ticket") {
+		if _, err := w.tryJoin(ticket, core.JoinOptions{}); !errors.Is(err, core.ErrNoPath) ||
+			!strings.Contains(err.Error(), "have received the ticket") {
 			t.Errorf("got %v", err)
 		}
 	})

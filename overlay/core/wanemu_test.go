@@ -17,9 +17,10 @@ import (
 // withWANEmulation has three sites; the last one allows nobody to impair it.
 func withWANEmulation(t *testing.T, f func(*testing.T, *overlaytest.World, *core.TestBed)) {
 	synctest.Test(t, func(t *testing.T) {
-		w := overlaytest.NewWorld(t, overlaytest.WorldOptions{Gateways: 3, Carrier: overlaytest.WireGuard, Configure: func(g *overlaytest.Gateway, c *core.Config) {
-			c.ImpairAllow = [][]string{nil, {"world"}, {"others"}}[g.Index]
-		}})
+		w := overlaytest.NewWorld(t,
+			overlaytest.WorldOptions{Gateways: 3, Carrier: overlaytest.WireGuard, Configure: func(g *overlaytest.Gateway, c *core.Config) {
+				c.ImpairAllow = [][]string{nil, {"world"}, {"others"}}[g.Index]
+			}})
 		defer w.Close()
 		w.StartAll()
 		w.MustConverge(time.Minute)
@@ -48,7 +49,8 @@ func TestGatewayIsImpairedOnlyByWhomItAllowsAndNotForEver(t *testing.T) {
 				}
 			}
 		}
-		req := core.ImpairRequest{All: true, For: 5 * time.Second, Impairments: []core.Impairment{{To: core.Everywhere, Link: planet.Link{Delay: time.Millisecond}}}}
+		req := core.ImpairRequest{All: true, For: 5 * time.Second,
+			Impairments: []core.Impairment{{To: core.Everywhere, Link: planet.Link{Delay: time.Millisecond}}}}
 		if got := mustImpair(t, emulation, req); !strings.Contains(got[2].Error, "not allowed") {
 			t.Errorf("got %+v", got)
 		}
@@ -130,7 +132,8 @@ func TestProbesAreSparedUnlessAsked(t *testing.T) {
 		const delay = 70 * time.Millisecond
 		ids, _ := coreOf(w.Gateway(0)).Resolve("site1")
 		for control, want := range map[bool]time.Duration{false: 0, true: delay} {
-			mustImpair(t, emulation, core.ImpairRequest{For: time.Hour, Impairments: []core.Impairment{{To: "site1", Link: planet.Link{Delay: delay}, Control: control}}})
+			mustImpair(t, emulation, core.ImpairRequest{For: time.Hour,
+				Impairments: []core.Impairment{{To: "site1", Link: planet.Link{Delay: delay}, Control: control}}})
 			if got, err := coreOf(w.Gateway(0)).Ping(t.Context(), ids[0]); err != nil || got.PathRTT != want {
 				t.Errorf("control %v: %+v, %v", control, got, err)
 			}

@@ -159,7 +159,8 @@ func TestWideningKeepsTheRulesOfTickets(t *testing.T) {
 			req  core.WidenRequest
 			want string
 		}{
-			{"another site's", core.WidenRequest{Gateway: "gw-site1", Prefixes: mustPrefixes(t, "10.128.0.0/18", "10.2.5.0/24")}, "prefix 10.2.5.0/24 overlaps 10.2.0.0/16, which site site2 holds"},
+			{"another site's", core.WidenRequest{Gateway: "gw-site1", Prefixes: mustPrefixes(t, "10.128.0.0/18", "10.2.5.0/24")},
+				"prefix 10.2.5.0/24 overlaps 10.2.0.0/16, which site site2 holds"},
 			{"promised to another site", core.WidenRequest{Gateway: "gw-site1", Prefixes: promised.Prefixes()}, "which site site4 holds"},
 			{"everything", core.WidenRequest{Gateway: "gw-site1", Prefixes: mustPrefixes(t, "0.0.0.0/0")}, "0.0.0.0/0"},
 			{"loopback", core.WidenRequest{Gateway: "gw-site1", Prefixes: mustPrefixes(t, "127.0.0.0/16")}, "127.0.0.0/16"},
@@ -168,7 +169,8 @@ func TestWideningKeepsTheRulesOfTickets(t *testing.T) {
 			{"too many", core.WidenRequest{Gateway: "gw-site1", Prefixes: many}, "would have 65 prefixes, want at most 64"},
 			{"nobody", core.WidenRequest{Gateway: "gw-site9", Prefixes: mustPrefixes(t, "10.128.0.0/18")}, "unknown gateway"},
 			{"not a member yet", core.WidenRequest{Gateway: "gw-site4", Prefixes: mustPrefixes(t, "10.128.0.0/18")}, "unknown gateway"},
-			{"of another site than was meant", core.WidenRequest{Gateway: "gw-site1", Site: "site2", Prefixes: mustPrefixes(t, "10.128.0.0/18")}, "is of site site1, not of site site2"},
+			{"of another site than was meant", core.WidenRequest{Gateway: "gw-site1", Site: "site2", Prefixes: mustPrefixes(t, "10.128.0.0/18")},
+				"is of site site1, not of site site2"},
 		} {
 			_, err := w.meshes[0].WidenGrant(t.Context(), tt.req)
 			if err == nil || !strings.Contains(err.Error(), tt.want) {
@@ -261,7 +263,8 @@ func TestWideningWithoutADaemon(t *testing.T) {
 	if granted := texts(m.Status().Self.Granted); granted != "10.1.0.0/16 10.128.0.0/18" {
 		t.Errorf("granted after the start: %s", granted)
 	}
-	if _, err := core.WidenGrant(store, core.WidenRequest{Gateway: "gw-one", Prefixes: mustPrefixes(t, "10.129.0.0/18")}); !errors.Is(err, core.ErrStateInUse) {
+	if _, err := core.WidenGrant(store, core.WidenRequest{Gateway: "gw-one", Prefixes: mustPrefixes(t, "10.129.0.0/18")}); !errors.Is(err,
+		core.ErrStateInUse) {
 		t.Errorf("with a daemon: %v, want ErrStateInUse", err)
 	}
 }
@@ -294,7 +297,8 @@ func TestOnlyTheIssuerWidens(t *testing.T) {
 		w.mustAdmit(m)
 		more := mustPrefixes(t, "10.128.0.0/18")
 		for _, gateway := range []string{"gw-site1", "gw-site0", "gw-site3"} {
-			if _, err := w.meshes[1].WidenGrant(t.Context(), core.WidenRequest{Gateway: gateway, Prefixes: more}); !errors.Is(err, core.ErrNotIssuer) {
+			if _, err := w.meshes[1].WidenGrant(t.Context(), core.WidenRequest{Gateway: gateway, Prefixes: more}); !errors.Is(err,
+				core.ErrNotIssuer) {
 				t.Errorf("a member widens %s: %v, want ErrNotIssuer", gateway, err)
 			}
 		}

@@ -195,7 +195,8 @@ func TestPurePackagesReadNoClock(t *testing.T) {
 
 // The commands of all programs write their files through package outfile, which replaces only a file of the same kind.
 func TestCommandsWriteFilesThroughOutfile(t *testing.T) {
-	commands := []string{"meshd/internal/command", "kubeinit/internal/command", "kubeinit/internal/operations/cluster", "kubeinit/internal/components/backup", "kubeinit/internal/components/kubeconfig", "testbed/plugin"}
+	commands := []string{"meshd/internal/command", "kubeinit/internal/command", "kubeinit/internal/operations/cluster",
+		"kubeinit/internal/components/backup", "kubeinit/internal/components/kubeconfig", "testbed/plugin"}
 	for _, f := range sources(t, parser.SkipObjectResolution) {
 		if strings.HasSuffix(f.name, "_test.go") || !matchAny(commands, f.pkg) {
 			continue

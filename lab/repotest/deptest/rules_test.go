@@ -127,8 +127,9 @@ var rules = []rule{
 		scope: pure, deny: effects,
 	},
 	{
-		name:   "only hostnet, the local back end and the lab use netlink",
-		except: []string{"overlay/internal/host/hostnet/...", "testbed/plugin/backend/local", "lab/..."}, tests: true, deny: []string{"github.com/vishvananda/..."},
+		name: "only hostnet, the local back end and the lab use netlink",
+		except: []string{"overlay/internal/host/hostnet/...", "testbed/plugin/backend/local",
+			"lab/..."}, tests: true, deny: []string{"github.com/vishvananda/..."},
 	},
 	{
 		name:   "only lpm uses bart: the compiler instantiates its generic types again in every package that reaches them",

@@ -206,7 +206,8 @@ type world struct {
 
 func newWorld(t *testing.T) *world {
 	w := &world{mesh: newFakeMesh(), dir: t.TempDir()}
-	w.set = New(Config{Mesh: w.mesh, Dir: w.dir, Store: new(core.MemStore), Device: w.open, Logger: slog.New(slog.NewTextHandler(t.Output(), nil))})
+	w.set = New(Config{Mesh: w.mesh, Dir: w.dir, Store: new(core.MemStore), Device: w.open,
+		Logger: slog.New(slog.NewTextHandler(t.Output(), nil))})
 	t.Cleanup(func() {
 		if err := w.set.Close(); err != nil {
 			t.Error(err)

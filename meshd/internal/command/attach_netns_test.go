@@ -238,7 +238,8 @@ func TestRouterThatSpeaksOpenVPNIsInTheMesh(t *testing.T) {
 	w := newAttachWorld(t)
 	w.mustPing("at first")
 	first := w.status("gw30a")
-	if !routerUp(first) || len(first.Self.Routes) != 1 || first.Self.Routes[0] != (core.Route{Prefix: netip.MustParsePrefix("192.168.30.0/24"), Priority: 10}) {
+	if !routerUp(first) || len(first.Self.Routes) != 1 ||
+		first.Self.Routes[0] != (core.Route{Prefix: netip.MustParsePrefix("192.168.30.0/24"), Priority: 10}) {
 		t.Errorf("status of gw30a: attachments %+v, announced %v", first.Attachments, first.Self.Routes)
 	}
 	w.await("route by the gateway with the better priority", func(s ctl.Status) bool { return via(s) == first.Self.Gateway })

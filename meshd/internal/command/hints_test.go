@@ -75,7 +75,8 @@ func TestEveryKnownErrorHasAFix(t *testing.T) {
 		{syscall.EBUSY, "ip link"},
 		{os.ErrPermission, "root"},
 		{errors.ErrUnsupported, "modprobe tun"},
-		{core.Config{Device: core.DeviceTUN, Datapath: core.DatapathKernel, Shaping: core.Shaping{Auto: true}}.Validate(), "\"datapath: userspace\" and restart"},
+		{core.Config{Device: core.DeviceTUN, Datapath: core.DatapathKernel, Shaping: core.Shaping{Auto: true}}.Validate(),
+			"\"datapath: userspace\" and restart"},
 		{inputerr.KernelDatapath.Errorf("datapath kernel: %w", errors.ErrUnsupported), "modprobe wireguard"},
 	} {
 		got := hintFor(fmt.Errorf("do it: %w", tt.err), p)

@@ -100,7 +100,9 @@ func join(cmd *cobra.Command, p *paths, ticket core.Ticket, first core.FirstGate
 
 // redeem joins the mesh with a ticket. If the state directory has a gateway that joined with this ticket, redeem changes
 // nothing and sets already. first is set only for a ticket that admits a new organisation.
-func redeem(cmd *cobra.Command, c *conf.Config, ticket core.Ticket, first core.FirstGateway, timeout time.Duration) (_ core.JoinResult, already bool, _ error) {
+func redeem(
+	cmd *cobra.Command, c *conf.Config, ticket core.Ticket, first core.FirstGateway, timeout time.Duration,
+) (_ core.JoinResult, already bool, _ error) {
 	existing, joined := core.Joined(core.OpenDir(c.State), ticket)
 	if joined && (first.Site == "" || first.Site == existing.Site) {
 		return existing, true, nil
@@ -113,7 +115,8 @@ func redeem(cmd *cobra.Command, c *conf.Config, ticket core.Ticket, first core.F
 	}
 	answered := make(chan answer, 1)
 	go func() { // ends with ctx at the latest
-		result, err := core.Join(ctx, core.OpenDir(c.State), ticket, core.JoinOptions{Port: c.Port, First: first, Seeds: c.Seeds, SeedNames: c.SeedNames})
+		result, err := core.Join(ctx, core.OpenDir(c.State), ticket,
+			core.JoinOptions{Port: c.Port, First: first, Seeds: c.Seeds, SeedNames: c.SeedNames})
 		answered <- answer{result, err}
 	}()
 	var result answer

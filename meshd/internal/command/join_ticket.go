@@ -72,7 +72,8 @@ func ticketIn(b []byte) (core.Ticket, error) {
 // ticketArgument reads a ticket from the command line.
 func ticketArgument(arg string) (core.Ticket, error) {
 	if info, err := os.Stat(arg); err == nil && !info.IsDir() {
-		return core.Ticket{}, cli.Hint(fmt.Errorf("%s is a file; want the ticket itself, or - for standard input", arg), "meshd join - < "+textfmt.ShellWord(arg))
+		return core.Ticket{}, cli.Hint(fmt.Errorf("%s is a file; want the ticket itself, or - for standard input", arg),
+			"meshd join - < "+textfmt.ShellWord(arg))
 	}
 	return parseTicket(arg)
 }

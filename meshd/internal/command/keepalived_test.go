@@ -35,7 +35,8 @@ func TestCheckForKeepalived(t *testing.T) {
 		ok     bool
 	}{
 		{"here", []core.RouteStatus{{Prefix: shared, Gateway: "gw-a", Local: true, Carrier: "gw-a"}}, true},
-		{"at the other one", []core.RouteStatus{{Prefix: shared, Gateway: "gw-a", Local: true, Carrier: "gw-a2"}, {Prefix: other, Gateway: "gw-a", Local: true, Carrier: "gw-a"}}, false},
+		{"at the other one", []core.RouteStatus{{Prefix: shared, Gateway: "gw-a", Local: true, Carrier: "gw-a2"},
+			{Prefix: other, Gateway: "gw-a", Local: true, Carrier: "gw-a"}}, false},
 		{"another prefix", []core.RouteStatus{{Prefix: other, Gateway: "gw-a", Local: true, Carrier: "gw-a"}}, false},
 		{"of another site", []core.RouteStatus{{Prefix: shared, Gateway: "gw-b", Carrier: "gw-b"}}, false},
 	} {

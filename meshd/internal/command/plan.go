@@ -87,7 +87,8 @@ func (f planFlags) options(t *target, name string, file orgfile.File) (core.File
 	if err == nil && f.ttl <= 0 {
 		err = cli.Usage(fmt.Errorf("--ttl %v: want a time above zero, such as 7d", f.ttl))
 	}
-	opts := core.FileOptions{Source: file.Source, Copy: f.as, ConfirmWithin: within, TakeOver: f.takeOver, NewTickets: f.newTickets, TTL: f.ttl}
+	opts := core.FileOptions{Source: file.Source, Copy: f.as, ConfirmWithin: within, TakeOver: f.takeOver, NewTickets: f.newTickets,
+		TTL: f.ttl}
 	if f.as == "" {
 		opts.Copy = workingCopy(t.Self.Gateway, name)
 		opts.Origin = origin(name)

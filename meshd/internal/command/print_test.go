@@ -62,7 +62,8 @@ func newStatusOfMany() ctl.Status {
 		Conflicts: []core.ConflictStatus{
 			{Prefix: netip.MustParsePrefix("192.168.20.0/24"), Winner: "20", Loser: "30", Reason: "lower grant number"},
 		},
-		Refused:  []core.RefusedStatus{{Prefix: netip.MustParsePrefix("192.168.40.0/24"), Gateway: "gw-40", Reason: "collides with 192.168.40.0/24 on eth1 of this host"}},
+		Refused: []core.RefusedStatus{{Prefix: netip.MustParsePrefix("192.168.40.0/24"), Gateway: "gw-40",
+			Reason: "collides with 192.168.40.0/24 on eth1 of this host"}},
 		Warnings: []string{"ipv6 is switched off on this host"},
 	}}
 }
@@ -92,7 +93,8 @@ func TestStatusForPeople(t *testing.T) {
 	checkGolden(t, "status", func(w io.Writer) { printStatus(w, s, nil, false) })
 	checkGolden(t, "status-colour", func(w io.Writer) { printStatus(w, s, nil, true) })
 	checkGolden(t, "status-alone", func(w io.Writer) {
-		printStatus(w, ctl.Status{Status: core.Status{Time: now, Mesh: s.Mesh, Self: core.SelfStatus{Gateway: "gw-10", Site: "10", Overlay: s.Self.Overlay, Port: 17946, MTU: 1420}}}, nil, false)
+		printStatus(w, ctl.Status{Status: core.Status{Time: now, Mesh: s.Mesh,
+			Self: core.SelfStatus{Gateway: "gw-10", Site: "10", Overlay: s.Self.Overlay, Port: 17946, MTU: 1420}}}, nil, false)
 	})
 }
 
@@ -287,7 +289,8 @@ func TestShellWordSurvivesAShell(t *testing.T) {
 }
 
 func TestLossOfARelayNamesThePairsOfOtherGateways(t *testing.T) {
-	m := core.Matrix{Gateways: []core.MatrixGateway{{Gateway: "a"}, {Gateway: "b"}}, Cells: [][]core.MatrixCell{{{}, {Relayed: true}}, {{}, {}}}}
+	m := core.Matrix{Gateways: []core.MatrixGateway{{Gateway: "a"}, {Gateway: "b"}},
+		Cells: [][]core.MatrixCell{{{}, {Relayed: true}}, {{}, {}}}}
 	if got := strings.Join(relayLoss(m, nil), " "); !strings.Contains(got, "a with b. No other gateway relays") {
 		t.Error(got)
 	}

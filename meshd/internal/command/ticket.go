@@ -103,7 +103,8 @@ To grant a member more prefixes, use meshd grants add.
 	flags := cmd.Flags()
 	flags.StringVar(&req.Site, "site", "", "name of the new gateway's `SITE`")
 	flags.StringArrayVar(&prefixes, "prefix", nil, "`CIDR` of a LAN of that site; may be repeated")
-	flags.StringVar(&req.Gateway, "gateway", "", "`NAME` of the new gateway (default gw-SITE, gw-SITE-2, …), or of a member to replace; with --uses, how the names begin")
+	flags.StringVar(&req.Gateway, "gateway", "",
+		"`NAME` of the new gateway (default gw-SITE, gw-SITE-2, …), or of a member to replace; with --uses, how the names begin")
 	flags.DurationVar(&req.TTL, "ttl", core.DefaultTicketTTL, "how long gateways can join with the ticket, such as 2h or 90d")
 	flags.Var((*usesFlag)(&req.Uses), "uses", "let `N` gateways join in all, or \"unlimited\" (default 1)")
 	flags.BoolVar(&req.Ephemeral, "ephemeral", false, "make members that disappear when they stop")

@@ -50,7 +50,8 @@ func TestEverySettingIsRead(t *testing.T) {
 			{Prefix: netip.MustParsePrefix("192.168.10.0/24")},
 			{Prefix: netip.MustParsePrefix("2001:db8:10::/64"), Priority: 100},
 		},
-		Imports: []core.Import{{Prefix: netip.MustParsePrefix("192.168.0.0/16")}, {Prefix: netip.MustParsePrefix("192.168.20.0/24"), From: "kyoto-u"}},
+		Imports: []core.Import{{Prefix: netip.MustParsePrefix("192.168.0.0/16")},
+			{Prefix: netip.MustParsePrefix("192.168.20.0/24"), From: "kyoto-u"}},
 
 		PolicySigners: []core.GatewayID{{0: 0x01, 15: 0xef}},
 		KeepHost:      true, Datapath: core.DatapathAuto, PortMapping: core.PortMappingOff, Relaying: core.Relaying{Off: true},

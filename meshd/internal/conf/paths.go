@@ -22,7 +22,8 @@ func (p *parser) paths(n *yaml.Node, field string) (out []core.PathRule) {
 		var rule core.PathRule
 		p.Mapping(n, field, `"to:" and "use:"`,
 			yamldoc.Required("to", `"to:" with `+wantTo, p.Matched(&rule.To, wantTo, func(name string) bool { return name == "*" || gatewayName.MatchString(name) })),
-			yamldoc.Required("use", `"use:" with auto, direct or relay`, yamldoc.Word(&p.Reader, &rule.Use, core.PathUseAuto, core.PathUseDirect, core.PathUseRelay)),
+			yamldoc.Required("use", `"use:" with auto, direct or relay`,
+				yamldoc.Word(&p.Reader, &rule.Use, core.PathUseAuto, core.PathUseDirect, core.PathUseRelay)),
 			yamldoc.Optional("via", p.Matched(&rule.Via, "the name of a gateway in lower case", gatewayName.MatchString)),
 		)
 		switch {

@@ -24,7 +24,8 @@ func TestWhatTheDaemonDoesNotKnowSaysRestart(t *testing.T) {
 			t.Errorf("%s %v: got %v", tt.path, tt.body, err)
 		}
 	}
-	if about := (About{Software: "meshd 0.6.0"}); about.Mismatch("meshd 0.6.0") != "" || !strings.Contains(about.Mismatch("meshd 0.7.0"), "restart meshd") {
+	if about := (About{Software: "meshd 0.6.0"}); about.Mismatch("meshd 0.6.0") != "" ||
+		!strings.Contains(about.Mismatch("meshd 0.7.0"), "restart meshd") {
 		t.Error("want a warning for another version only")
 	}
 }

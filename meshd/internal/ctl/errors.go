@@ -86,7 +86,8 @@ func statusOf(err error) int {
 		return http.StatusConflict
 	case errors.Is(err, core.ErrImpairment), errors.Is(err, core.ErrInvalidFlow), errors.Is(err, core.ErrTicketRequest):
 		return http.StatusBadRequest
-	case errors.Is(err, core.ErrNotIssuer), errors.Is(err, core.ErrNotSigner), errors.Is(err, core.ErrNoAuthority), errors.Is(err, core.ErrRecoverySecret):
+	case errors.Is(err, core.ErrNotIssuer), errors.Is(err, core.ErrNotSigner), errors.Is(err, core.ErrNoAuthority),
+		errors.Is(err, core.ErrRecoverySecret):
 		return http.StatusForbidden
 	case errors.Is(err, core.ErrNoPath), errors.Is(err, core.ErrClosed):
 		return http.StatusServiceUnavailable

@@ -61,7 +61,8 @@ func (f *fakeMesh) Status() core.Status {
 		},
 	}
 	if f.local {
-		s.Routes = append(s.Routes, core.RouteStatus{Prefix: netip.MustParsePrefix("192.168.10.0/24"), Site: "10", Gateway: "gw-10", Local: true, Why: "announced here"})
+		s.Routes = append(s.Routes,
+			core.RouteStatus{Prefix: netip.MustParsePrefix("192.168.10.0/24"), Site: "10", Gateway: "gw-10", Local: true, Why: "announced here"})
 	}
 	return s
 }

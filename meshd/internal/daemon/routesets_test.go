@@ -50,7 +50,8 @@ func newGateway(t *testing.T) (*gateway, *fullableStore) {
 	c.State, c.Device = t.TempDir(), core.DeviceNone
 	c.Routes = []core.Route{{Prefix: netip.MustParsePrefix("192.168.10.0/24")}}
 	loopback := func() []netip.Addr { return []netip.Addr{netip.MustParseAddr("127.0.0.1")} }
-	g, err := openGateway(t.Context(), c, core.Config{Store: store, Device: c.Device, LocalAddrs: loopback, Logger: slog.New(slog.DiscardHandler)})
+	g, err := openGateway(t.Context(), c,
+		core.Config{Store: store, Device: c.Device, LocalAddrs: loopback, Logger: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -128,7 +129,10 @@ func TestSetThatAnotherDependsOnCannotBeDeleted(t *testing.T) {
 		t.Errorf("put what another set has: %v, want the new set named", err)
 	}
 	// Without a device nothing is routed, and nothing of the set stays.
-	if _, err := g.Put(t.Context(), parseSet(t, "c", `{"announce": ["10.128.64.0/18"], "lan": [{"prefix": "10.128.64.0/24", "via": "192.168.10.101"}]}`)); !errors.Is(err, core.ErrUnsupported) {
+	if _, err := g.Put(t.Context(),
+		parseSet(t, "c",
+			`{"announce": ["10.128.64.0/18"], "lan": [{"prefix": "10.128.64.0/24", "via": "192.168.10.101"}]}`,
+		)); !errors.Is(err, core.ErrUnsupported) {
 		t.Errorf("put: %v, want ErrUnsupported", err)
 	}
 	if got := g.announced(); got != "[192.168.10.0/24]" || len(g.List()) != 2 {

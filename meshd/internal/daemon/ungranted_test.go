@@ -27,7 +27,8 @@ wireguard:
 		len(c.WireGuard[0].Prefixes) != 2 {
 		t.Errorf("desired %+v of %+v, want only anna's granted address", d, c.WireGuard)
 	}
-	if got := p.warnings(core.SelfStatus{Gateway: "gw"}); len(got) != 3 || !strings.HasSuffix(got[2].String(), "meshd grants add gw 10.8.0.2/32") {
+	if got := p.warnings(core.SelfStatus{Gateway: "gw"}); len(got) != 3 ||
+		!strings.HasSuffix(got[2].String(), "meshd grants add gw 10.8.0.2/32") {
 		t.Errorf("warnings %q", got)
 	}
 	fewer := *c

@@ -19,14 +19,16 @@ func TestSingleRelayIsNotedFromThreeSitesOn(t *testing.T) {
 		"a second relay":   {[]core.PeerStatus{{Site: "b"}, {Site: "c", Relays: true}}, 0},
 		"that was revoked": {[]core.PeerStatus{{Site: "b"}, {Site: "c"}, {Site: "d", Relays: true, State: core.PeerRevoked}}, 1},
 	} {
-		if _, got := ofRelays(ctl.Status{Status: core.Status{Self: core.SelfStatus{Site: "a", Relays: true}, Peers: c.peers}}); len(got) != c.want {
+		if _, got := ofRelays(ctl.Status{Status: core.Status{Self: core.SelfStatus{Site: "a", Relays: true},
+			Peers: c.peers}}); len(got) != c.want {
 			t.Errorf("%s: got %v", name, got)
 		}
 	}
 }
 
 func TestOnlyRelayInUseIsAWarningAndNoRelayIsANote(t *testing.T) {
-	s := ctl.Status{Status: core.Status{Time: time.Now(), Peers: []core.PeerStatus{{Site: "b", Relays: true}, {Site: "c", State: core.PeerUp, Relayed: true}}}}
+	s := ctl.Status{Status: core.Status{Time: time.Now(),
+		Peers: []core.PeerStatus{{Site: "b", Relays: true}, {Site: "c", State: core.PeerUp, Relayed: true}}}}
 	if warnings, notes := ofRelays(s); len(warnings) != 1 || warnings[0].Note || len(notes) != 0 {
 		t.Errorf("a relay in use: %v and %v", warnings, notes)
 	}

@@ -52,8 +52,10 @@ func newStatus() fixed {
 			Self: core.SelfStatus{
 				Gateway: "gw-a", Site: "a", Datapath: core.DatapathUserspace, NAT: core.NATCone, Issuers: []string{"gw-a"},
 				OffersExit: true, ExitUsers: []string{"b"}, ExitNodes: []string{"d"}, SNAT: []netip.Prefix{prefix("10.1.0.0/24")},
-				Domains: []string{"corp.example"}, DNSServers: []core.DNSServerStatus{{Zone: "corp.example", State: "up"}, {Zone: "corp.example", State: "down"}},
-				NotAfter: now.Add(time.Hour), CANotAfter: now.Add(2 * time.Hour), Queue: &core.QueueStatus{Rate: 16e6, Delay: 4 * time.Millisecond, Bytes: 1500},
+				Domains: []string{"corp.example"}, DNSServers: []core.DNSServerStatus{{Zone: "corp.example", State: "up"},
+					{Zone: "corp.example", State: "down"}},
+				NotAfter: now.Add(time.Hour), CANotAfter: now.Add(2 * time.Hour), Queue: &core.QueueStatus{Rate: 16e6, Delay: 4 * time.Millisecond,
+					Bytes: 1500},
 			},
 			Peers: []core.PeerStatus{
 				peer("b", core.PeerExpired), relayed, namesake, tls, peer("c", core.PeerUnreachable),

@@ -64,7 +64,8 @@ func TestTargetsArePermanentMembersOfThisOrganisation(t *testing.T) {
 	addr, w := netip.MustParseAddr, httptest.NewRecorder()
 	targets{fixedStatus{Self: core.SelfStatus{Gateway: "a", Overlay: addr("fd00::1")}, Peers: []core.PeerStatus{
 		{Gateway: "b", Overlay: addr("fd00::2"), State: core.PeerUnreachable},
-		{Organisation: "other"}, {Ephemeral: true}, {State: core.PeerLeft}, {State: core.PeerRevoked}, {State: core.PeerUnreachable, Intermittent: true},
+		{Organisation: "other"}, {Ephemeral: true}, {State: core.PeerLeft}, {State: core.PeerRevoked}, {State: core.PeerUnreachable,
+			Intermittent: true},
 	}}, 9946}.ServeHTTP(w, nil)
 	const want = `[{"targets":["[fd00::1]:9946"],"labels":{"instance":"a"}},{"targets":["[fd00::2]:9946"],"labels":{"instance":"b"}}]`
 	if got := strings.TrimSpace(w.Body.String()); got != want {

@@ -126,7 +126,8 @@ func (largeMesh) peer(i int) core.PeerStatus {
 	site := fmt.Sprintf("%s-%02d", []string{"africa", "america", "asia", "europe", "oceania"}[i/20], i%20)
 	c := largeMesh{}.cell(0, i)
 	p := core.PeerStatus{
-		Gateway: "gw-" + site, Site: site, ID: core.GatewayID{byte(i)}.String(), State: core.PeerUp, RTT: c.RTT, Loss: *c.Loss, Software: "meshd 0.6.0",
+		Gateway: "gw-" + site, Site: site, ID: core.GatewayID{byte(i)}.String(), State: core.PeerUp,
+		RTT: c.RTT, Loss: *c.Loss, Software: "meshd 0.6.0",
 		Path: netip.AddrPortFrom(netip.AddrFrom4([4]byte{203, 0, 113, byte(i)}), core.DefaultPort), Since: time.Now().Add(-time.Hour),
 	}
 	if c.State == core.CellDown {
@@ -157,7 +158,8 @@ func (m largeMesh) Status() core.Status {
 	}}
 	for i := 1; i < 100; i++ {
 		p, lan := m.peer(i), netip.PrefixFrom(netip.AddrFrom4([4]byte{10, 0, byte(i), 0}), 24)
-		s.Peers, s.Routes = append(s.Peers, p), append(s.Routes, core.RouteStatus{Prefix: lan, Gateway: p.Gateway, Site: p.Site, Why: "only gateway"})
+		s.Peers, s.Routes = append(s.Peers, p), append(s.Routes,
+			core.RouteStatus{Prefix: lan, Gateway: p.Gateway, Site: p.Site, Why: "only gateway"})
 	}
 	s.Routes[0].Why, s.Peers[98].Organisation = markup, markup
 	return s

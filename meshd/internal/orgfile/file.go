@@ -190,8 +190,10 @@ func (p *parser) issuer(n *yaml.Node, field string) (s core.Signer) {
 func (p *parser) site(n *yaml.Node, site string) (s core.DeclaredSite) {
 	p.Mapping(n, site, `"name:" with "gateways:" or "pools:"`,
 		p.uniqueName("site", &s.Name),
-		yamldoc.Optional("gateways", list(p, &s.Gateways, maxEntries, func(n *yaml.Node, field string) core.DeclaredGateway { return p.gateway(n, field, site) })),
-		yamldoc.Optional("pools", list(p, &s.Pools, maxEntries, func(n *yaml.Node, field string) core.DeclaredPool { return p.pool(n, field, site) })),
+		yamldoc.Optional("gateways",
+			list(p, &s.Gateways, maxEntries, func(n *yaml.Node, field string) core.DeclaredGateway { return p.gateway(n, field, site) })),
+		yamldoc.Optional("pools",
+			list(p, &s.Pools, maxEntries, func(n *yaml.Node, field string) core.DeclaredPool { return p.pool(n, field, site) })),
 	)
 	for i := range s.Pools {
 		if s.Pools[i].Name == "" {

@@ -16,7 +16,8 @@ const header = "organisation: uni\nissuers: [gw]\ndefault: deny\n"
 func TestExportedFileReadsBack(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 2))
 	for range 200 {
-		f := core.OrganisationFile{Document: core.Document{Organisation: "uni", Issuers: []core.Signer{{Gateway: "gw", Key: strings.Repeat("1", 32)}}}}
+		f := core.OrganisationFile{Document: core.Document{Organisation: "uni",
+			Issuers: []core.Signer{{Gateway: "gw", Key: strings.Repeat("1", 32)}}}}
 		for n, name := range []string{"10", "null", "true", "1e3", "zurich"} {
 			lan := netip.MustParsePrefix(fmt.Sprintf("fd00:%d::/64", n+1))
 			site := core.DeclaredSite{Name: name}

@@ -17,7 +17,8 @@ func TestProxyReachesTheMeshAndNothingElse(t *testing.T) {
 	network := overlaytest.NewNetwork(overlaytest.Options{})
 	open := func(i int, store core.Store, ticket string) *core.Mesh {
 		host := network.Host(overlaytest.Underlay(i))
-		g := must(meshnet.Start(t.Context(), meshnet.Config{Ticket: ticket, Overlay: core.Config{Store: store, ListenPacket: host.ListenPacket, LocalAddrs: host.Addrs}}))
+		g := must(meshnet.Start(t.Context(),
+			meshnet.Config{Ticket: ticket, Overlay: core.Config{Store: store, ListenPacket: host.ListenPacket, LocalAddrs: host.Addrs}}))
 		t.Cleanup(func() { _ = g.Close() })
 		return (*core.Mesh)(g.Mesh())
 	}

@@ -182,7 +182,8 @@ func TestSetsAreBoundedTogether(t *testing.T) {
 	for i := range 5 {
 		s := Set{Name: fmt.Sprint("s", i)}
 		for j := range MaxLAN {
-			s.LAN = append(s.LAN, core.LANRoute{Prefix: netip.PrefixFrom(netip.AddrFrom4([4]byte{10, byte(130 + i), byte(j), 0}), 24), Via: netip.MustParseAddr("192.168.10.7")})
+			s.LAN = append(s.LAN, core.LANRoute{Prefix: netip.PrefixFrom(netip.AddrFrom4([4]byte{10, byte(130 + i), byte(j), 0}), 24),
+				Via: netip.MustParseAddr("192.168.10.7")})
 		}
 		sets = append(sets, s)
 	}
@@ -209,8 +210,10 @@ func TestMergeAnnouncesNothingTwice(t *testing.T) {
 }
 
 func TestPrefixBehindALANHasThePriorityOfThatLAN(t *testing.T) {
-	lans := []core.Route{{Prefix: netip.MustParsePrefix("192.168.10.0/24"), Priority: 10}, {Prefix: netip.MustParsePrefix("192.168.11.0/24"), Priority: 20}}
-	pods := Set{Announce: prefixes("10.128.0.0/18"), LAN: []core.LANRoute{{Prefix: netip.MustParsePrefix("10.128.1.0/24"), Via: netip.MustParseAddr("192.168.11.7")}}}
+	lans := []core.Route{{Prefix: netip.MustParsePrefix("192.168.10.0/24"), Priority: 10},
+		{Prefix: netip.MustParsePrefix("192.168.11.0/24"), Priority: 20}}
+	pods := Set{Announce: prefixes("10.128.0.0/18"),
+		LAN: []core.LANRoute{{Prefix: netip.MustParsePrefix("10.128.1.0/24"), Via: netip.MustParseAddr("192.168.11.7")}}}
 	if got := Merge(lans, []Set{pods}); len(got) != 3 || got[2].Priority != 20 {
 		t.Errorf("got %v, want the pods with priority 20", got)
 	}

@@ -61,9 +61,11 @@ func newPage(t *testing.T, peers int) (*Page, *fakeMesh) {
 	m := &fakeMesh{events: make(chan core.Event), reported: core.MatrixCell{State: core.CellUp, RTT: 7 * time.Millisecond, Loss: new(0.02)}}
 	m.status.Self = core.SelfStatus{Gateway: "gw-0000", Site: "s0000", ID: idOf(0).String()}
 	for i := 1; i <= peers; i++ {
-		p := core.PeerStatus{Gateway: fmt.Sprintf("gw-%04d", i), Site: fmt.Sprintf("s%04d", i), ID: idOf(i).String(), State: core.PeerUp, RTT: time.Duration(i) * time.Millisecond}
+		p := core.PeerStatus{Gateway: fmt.Sprintf("gw-%04d", i), Site: fmt.Sprintf("s%04d", i), ID: idOf(i).String(), State: core.PeerUp,
+			RTT: time.Duration(i) * time.Millisecond}
 		lan := netip.PrefixFrom(netip.AddrFrom4([4]byte{10, byte(i >> 8), byte(i), 0}), 24)
-		m.status.Peers, m.status.Routes = append(m.status.Peers, p), append(m.status.Routes, core.RouteStatus{Prefix: lan, Gateway: p.Gateway, Site: p.Site})
+		m.status.Peers, m.status.Routes = append(m.status.Peers, p), append(m.status.Routes,
+			core.RouteStatus{Prefix: lan, Gateway: p.Gateway, Site: p.Site})
 	}
 	p := New(m, func() ctl.Status {
 		m.change(func() { m.reads++ })

@@ -209,8 +209,10 @@ func (m *meshFake) status(name string) string {
 	if m.ids[name] != "" {
 		id = m.ids[name]
 	}
-	return fmt.Sprintf(`{"mesh": {"name": "lab", "id": %q}, "self": {"gateway": %q, "site": %q, "issuer": %v, "compatibility": %q, "notAfter": "2031-02-03T04:05:06Z", "granted": ["%s"]}, "peers": [%s], "routes": [%s]}`,
-		id, name, name, name == m.founder, m.compatibility, strings.Join(m.members[name], `", "`), strings.Join(peers, ", "), strings.Join(routes, ", "))
+	return fmt.Sprintf(`{"mesh": {"name": "lab", "id": %q}, "self": {"gateway": %q, "site": %q, "issuer": %v, `+
+		`"compatibility": %q, "notAfter": "2031-02-03T04:05:06Z", "granted": ["%s"]}, "peers": [%s], "routes": [%s]}`,
+		id, name, name, name == m.founder, m.compatibility, strings.Join(m.members[name], `", "`), strings.Join(peers,
+			", "), strings.Join(routes, ", "))
 }
 
 // cloud is an inventory of single machines, and what an operator has.

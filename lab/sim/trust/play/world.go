@@ -288,5 +288,6 @@ var (
 	// immediate are the steps after which there is nothing to wait for.
 	immediate = append([]schedule.Op{schedule.Backup, schedule.Stop, schedule.Crash, schedule.Destroy, schedule.Wait}, diskFaults...)
 	// reconnecting are the steps after which gateways may have to catch up by their periodic work.
-	reconnecting = []schedule.Op{schedule.Heal, schedule.Partition, schedule.Start, schedule.Restore, schedule.FreeDisk, schedule.Clock, schedule.Pause}
+	reconnecting = []schedule.Op{schedule.Heal, schedule.Partition, schedule.Start, schedule.Restore, schedule.FreeDisk, schedule.Clock,
+		schedule.Pause}
 )

@@ -34,7 +34,8 @@ func mustOfferPolicy(t *testing.T, l *peerstest.Local, p trust.Policy) {
 // pendingDenials reports in which directions the lack of a policy denies a connection with another organisation.
 func pendingDenials(l *peerstest.Local) (inbound, outbound bool) {
 	far := netip.MustParsePrefix("10.9.0.1/32")
-	filter := policy.At(policy.Member{Organisation: "lab"}, l.Policies.Rules(), []policy.Member{{Organisation: "kyoto", Prefixes: []netip.Prefix{far}}})
+	filter := policy.At(policy.Member{Organisation: "lab"}, l.Policies.Rules(),
+		[]policy.Member{{Organisation: "kyoto", Prefixes: []netip.Prefix{far}}})
 	pending := func(r policy.Rule) bool { return !r.Allow && r.Text == policydb.Pending }
 	return pending(filter.Match(policy.Flow{From: far.Addr()})), pending(filter.Outbound().Match(policy.Flow{To: far.Addr()}))
 }
@@ -178,7 +179,8 @@ func TestConcurrentPolicyIsReported(t *testing.T) {
 func TestPolicyWithoutAHistoryDoesNotDropTheDefault(t *testing.T) {
 	l := peerstest.New()
 	list := trust.SignerList{Signers: []trust.Signer{trust.NewSigner(l.CA.Delegation, "gw-two")}}
-	if err := l.Signers.Store(statetest.Must(trust.SignerVersion{Delegation: l.CA.Delegation, List: list}.Sign(l.Self.Mesh, l.CA.Issuing))); err != nil {
+	if err := l.Signers.Store(statetest.Must(trust.SignerVersion{Delegation: l.CA.Delegation, List: list}.Sign(l.Self.Mesh,
+		l.CA.Issuing))); err != nil {
 		t.Fatal(err)
 	}
 	closed := statetest.Must(new(policy.Closed()).Append("", l.Policies.OwnOrganisation()))

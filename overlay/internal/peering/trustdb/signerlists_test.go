@@ -95,7 +95,8 @@ func TestSignerListFollowsOnlyItsSigners(t *testing.T) {
 		expect(t, "a removal by the revoked key", l.Revocations.Merge(revocation(own.Certificate)), nil)
 		wider := *own.Certificate
 		wider.Exit = true
-		got := []bool{l.Revocations.Revoked(own), l.Revocations.Revoked(trust.Chain{Delegation: a.delegation, Certificate: &wider}), l.Revocations.Revoked(removed)}
+		got := []bool{l.Revocations.Revoked(own), l.Revocations.Revoked(trust.Chain{Delegation: a.delegation, Certificate: &wider}),
+			l.Revocations.Revoked(removed)}
 		if !slices.Equal(got, []bool{false, true, true}) {
 			t.Errorf("the kept certificate, other terms and the earlier removal are revoked: %v", got)
 		}
