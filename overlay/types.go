@@ -41,7 +41,7 @@ const (
 // Offload has the switches of the kernel's offloads; see [meshtypes.Offload].
 type Offload = meshtypes.Offload
 
-// OffloadMode is one of these switches; see [meshtypes.OffloadMode].
+// OffloadMode is a switch of [Offload]; see [meshtypes.OffloadMode].
 type OffloadMode = meshtypes.OffloadMode
 
 // The modes of an offload.
@@ -78,7 +78,7 @@ type Routing = core.Routing
 // Names are the DNS names that a gateway publishes; see [meshtypes.Names].
 type Names = meshtypes.Names
 
-// HostName is one of these names; see [meshtypes.HostName].
+// HostName is a DNS name that a gateway publishes; see [meshtypes.HostName].
 type HostName = meshtypes.HostName
 
 // Shaping limits the rate at which a gateway sends; see [meshtypes.Shaping].
@@ -320,7 +320,7 @@ type PaperRequest = meshtypes.PaperRequest
 // RecoverRequest says how the root CA key is replaced; see [meshtypes.RecoverRequest].
 type RecoverRequest = meshtypes.RecoverRequest
 
-// Recovery is the plan or the result of that replacement; see [meshtypes.Recovery].
+// Recovery is the plan or the result of replacing the root CA's key; see [meshtypes.Recovery].
 type Recovery = meshtypes.Recovery
 
 // The signed ACL and the organisation file.
@@ -361,10 +361,10 @@ type OrganisationFile = meshtypes.OrganisationFile
 // DeclaredSite is a site in an OrganisationFile; see [meshtypes.DeclaredSite].
 type DeclaredSite = meshtypes.DeclaredSite
 
-// DeclaredGateway is a permanent member of such a site; see [meshtypes.DeclaredGateway].
+// DeclaredGateway is a permanent member of a [DeclaredSite]; see [meshtypes.DeclaredGateway].
 type DeclaredGateway = meshtypes.DeclaredGateway
 
-// DeclaredPool is a pool of such a site; see [meshtypes.DeclaredPool].
+// DeclaredPool is a pool of a [DeclaredSite]; see [meshtypes.DeclaredPool].
 type DeclaredPool = meshtypes.DeclaredPool
 
 // FileOptions say how an OrganisationFile is applied; see [meshtypes.FileOptions].

@@ -70,8 +70,8 @@ type Tunnels struct {
 func (m *Mesh) Settings() Settings { return m.settings.Load().clone() }
 
 // Reconfigure replaces all settings, or none. It closes first and opens last, so no packet passes that both the old
-// and the new settings deny. When it returns, the gateway has configured the host. Established connections keep their
-// source address. ctx limits only the wait for another change.
+// and the new settings deny. When it returns, the gateway has configured the host. Established TCP connections keep
+// their source address. ctx limits only the wait for another change.
 //
 // Errors: those of Config.Validate, ErrUnsupported if the running data path cannot shape, that of tunnels.Apply, and ErrClosed.
 func (m *Mesh) Reconfigure(ctx context.Context, next Settings, tunnels Tunnels) error {
@@ -118,12 +118,12 @@ func (m *Mesh) reconfigure(ctx context.Context, edit func(*Settings), tunnels Tu
 // changeAccess changes the sources of packets, which are the tunnels and the imports, and the local rules.
 //
 // Both cannot change at one instant. In between, the old rules could let a new source pass, or the new rules an old
-// source. So if both change, only the deny rules of both settings apply while the sources change.
+// source. So if both change, interim rules apply while the sources change.
 func (m *Mesh) changeAccess(old, next Settings, tunnels Tunnels) error {
 	sourcesChange := tunnels.Changed || !slices.Equal(old.Imports, next.Imports)
 	needsInterimRules := sourcesChange && !slices.Equal(old.ACL, next.ACL)
 	if needsInterimRules {
-		if err := cmp.Or(m.installACL(denyRules(slices.Concat(old.ACL, next.ACL))), m.awaitHost()); err != nil {
+		if err := cmp.Or(m.installACL(interimRules(old.ACL, next.ACL)), m.awaitHost()); err != nil {
 			return err
 		}
 	}
@@ -161,10 +161,24 @@ func (m *Mesh) awaitHost() error {
 	}
 }
 
-// denyRules returns the local rules without those that allow.
-func denyRules(rules []string) []string {
-	return slices.DeleteFunc(slices.Clone(rules), func(rule string) bool {
-		words := strings.Fields(strings.ToLower(rule))
-		return slices.Contains(words[:min(len(words), 2)], "allow") // the verdict is the first or the second word
-	})
+// interimRules returns local rules that allow nothing which either list denies. They have the deny rules of both lists,
+// and the allow rules that both lists have in the same order, so that traffic which such a rule allows goes on.
+func interimRules(a, b []string) (rules []string) {
+	for _, rule := range a {
+		if !allows(rule) {
+			rules = append(rules, rule)
+		} else if i := slices.Index(b, rule); i >= 0 {
+			rules = append(rules, denyRules(b[:i])...)
+			rules = append(rules, rule)
+			b = b[i+1:]
+		}
+	}
+	return append(rules, denyRules(b)...)
+}
+
+func denyRules(rules []string) []string { return slices.DeleteFunc(slices.Clone(rules), allows) }
+
+func allows(rule string) bool {
+	words := strings.Fields(strings.ToLower(rule))
+	return slices.Contains(words[:min(len(words), 2)], "allow") // the verdict is the first or the second word
 }

@@ -70,6 +70,26 @@ func TestReconfigureClosesFirstAndOpensLast(t *testing.T) {
 	})
 }
 
+func TestReconfigureKeepsOpenOnlyWhatBothSettingsAllow(t *testing.T) {
+	t.Parallel()
+	withSecret(t, func(t *testing.T, w *world, _ core.Secret) {
+		m := w.meshes[0]
+		w.routesTo("10.2.0.0/16", "gw-site2", 0)
+		const allow, denyRest = "allow from 10.2.0.0/24 to any", "deny from any to any"
+		w.must(m.SetACL([]string{"deny from 10.2.0.1 to any", allow, "allow from 10.2.1.0/24 to any", denyRest}))
+		next := core.Settings{ACL: []string{"allow from 10.2.2.0/24 to any", "deny from 10.2.0.2 to any", allow, denyRest}}
+		observe := func() error {
+			for from, want := range map[string]bool{"10.2.0.3": true, "10.2.0.1": false, "10.2.0.2": false, "10.2.1.1": false, "10.2.2.1": false} {
+				if v, err := w.judge(0, from, "10.0.0.1"); err != nil || v.Allow != want {
+					t.Errorf("from %s during the change: %+v, %v, want Allow %t", from, v, err, want)
+				}
+			}
+			return nil
+		}
+		w.must(m.Reconfigure(t.Context(), next, core.Tunnels{Apply: observe, Changed: true}))
+	})
+}
+
 func TestReconfigureChangesNothingIfOneSettingIsInvalid(t *testing.T) {
 	t.Parallel()
 	withSecret(t, func(t *testing.T, w *world, _ core.Secret) {

@@ -115,6 +115,8 @@ func attachmentFix(err error, _ *paths) string {
 	attached, ok := errors.AsType[*attach.Error](err)
 	switch {
 	case !ok: // the error is not about an attachment
+	case errors.Is(err, syscall.EADDRINUSE) && attached.List == "wireguard":
+		return "ss -lunp shows which process has the port; or change \"port:\" of " + attached.Name
 	case errors.Is(err, syscall.EADDRINUSE):
 		return "ss -lunpt shows which process has the port; or change \"listen:\" of " + attached.Name
 	case errors.Is(err, syscall.EADDRNOTAVAIL):

@@ -40,6 +40,7 @@ func TestEveryKnownErrorHasAFix(t *testing.T) {
 		{&routeset.Fault{Name: "pods"}, "meshd routeset --help"},
 		{routeset.ErrUnknown, "meshd routeset list"},
 		{&attach.Error{Name: "r30", Err: syscall.EADDRINUSE}, "\"listen:\" of r30"},
+		{&attach.Error{List: "wireguard", Name: "phone", Err: syscall.EADDRINUSE}, "\"port:\" of phone"},
 		{&attach.Error{Name: "r30", Err: syscall.EADDRNOTAVAIL}, "\"listen:\" of r30"},
 		{&attach.Error{Name: "r30", Err: os.ErrExist}, "\"device:\" of r30"},
 		{&attach.Error{Name: "r30", Err: errors.ErrUnsupported}, "modprobe tun"},
