@@ -79,12 +79,12 @@ openvpn:
       clients: [{name: north, address: 10.1.8.9, prefixes: [10.1.20.0/24]}]
 `) + r.from("0.6.0", `  - {name: office, mode: server, server: {config: server.conf}}
 `)
-	config += r.from("0.2.0", "wireguard:\n")
+	var entries strings.Builder
 	for _, phone := range phones {
 		name, address, _ := strings.Cut(phone, "=")
-		config += r.from("0.2.0", "  - {name: "+name+", prefixes: ["+address+"/32]}\n")
+		entries.WriteString("  - {name: " + name + ", prefixes: [" + address + "/32]}\n")
 	}
-	return config
+	return config + r.from("0.2.0", "wireguard:\n"+entries.String())
 }
 
 const makeKeys = `openvpn --genkey secret branch.key

@@ -12,6 +12,8 @@ import (
 )
 
 // The types that package meshtypes declares.
+//
+//nolint:revive // each type is documented where it is declared
 type (
 	Caller            = meshtypes.Caller
 	ConnectionChange  = meshtypes.ConnectionChange
@@ -80,6 +82,8 @@ type (
 )
 
 // The types of components that meshd needs, and cannot import.
+//
+//nolint:revive // each type is documented where it is declared
 type (
 	Attachment     = site.Attachment
 	Diagnosis      = diagnose.Diagnosis

@@ -55,9 +55,6 @@ func checkTakeover(t *testing.T, data []byte, cfg Config, id GatewayID) {
 	if s.Version != takeoverVersion || s.Gateway != id.String() || s.Interface != cfg.Interface {
 		t.Fatalf("%q is accepted as %+v", data, s)
 	}
-	if validateRoutes(s.Routes) == nil && len(s.Routes) != len(s.Routes) {
-		t.Fatalf("%q: routes are lost", data)
-	}
 	next, err := json.Marshal(s)
 	if err != nil {
 		t.Fatal(err)

@@ -66,7 +66,7 @@ func (p *pair) failHandshakes(done func() bool, sides ...int) bool {
 
 func (p *pair) agrees() bool { return p.key(0) == p.key(1) }
 
-func newPair(t *testing.T, capabilities record.Capabilities) *pair {
+func newPair(t *testing.T) *pair {
 	ca, network, lost := statetest.NewCA(), peerapitest.Network{}, make(chan error, 1)
 	gateways := [2]*statetest.Gateway{ca.Gateway("gw-two", "two", "10.2.0.0/16"), ca.Gateway("gw-three", "three", "10.3.0.0/16")}
 	slices.SortFunc(gateways[:], func(a, b *statetest.Gateway) int { return a.ID.Compare(b.ID) })
@@ -74,7 +74,7 @@ func newPair(t *testing.T, capabilities record.Capabilities) *pair {
 	sides := &p.sides
 	for i, g := range gateways {
 		l := peerstest.Open(ca, g)
-		r := l.Add(gateways[1-i].Record(func(r *record.Record) { r.Capabilities = capabilities }))
+		r := l.Add(gateways[1-i].Record(func(r *record.Record) { r.Capabilities = record.Preshares }))
 		l.SetPath(r.ID, "192.0.2.9:17946", true)
 		api := network.Add(t.Context(), l.Self, l.Report, func(ctx context.Context, from trust.GatewayID, req peerapi.Request, resp *peerapi.Response) error {
 			if p.down.Load() {
@@ -102,7 +102,7 @@ func newPair(t *testing.T, capabilities record.Capabilities) *pair {
 func TestMismatchThatNeitherSideKnowsOfIsRenegotiated(t *testing.T) {
 	for side := range 2 {
 		synctest.Test(t, func(t *testing.T) {
-			p := newPair(t, record.Preshares)
+			p := newPair(t)
 			time.Sleep(time.Minute) // virtual
 			p.sides[0].mu.Lock()
 			p.sides[0].cfg.Device.(*device).key = [32]byte{1} // as in a snapshot of its memory
@@ -116,7 +116,7 @@ func TestMismatchThatNeitherSideKnowsOfIsRenegotiated(t *testing.T) {
 
 func TestLostResponseIsResolvedWithoutStreams(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p := newPair(t, record.Preshares)
+		p := newPair(t)
 		p.sides[1].mu.Lock()
 		p.sides[1].cfg.Device.(*device).stale = true
 		p.sides[1].mu.Unlock()
@@ -136,7 +136,7 @@ func TestLostResponseIsResolvedWithoutStreams(t *testing.T) {
 
 func TestDroppedHandshakesAndStreamsDoNotRemoveTheKey(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p := newPair(t, record.Preshares)
+		p := newPair(t)
 		time.Sleep(time.Minute) // virtual
 		agreed := p.key(0)
 		p.down.Store(true)
@@ -148,7 +148,7 @@ func TestDroppedHandshakesAndStreamsDoNotRemoveTheKey(t *testing.T) {
 
 func TestBothSidesEndWithOneKeyWhateverHappens(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p := newPair(t, record.Preshares)
+		p := newPair(t)
 		gateways, sides, lost, key := p.gateways, p.sides, p.lost, p.key
 		seen := map[[32]byte]bool{{}: true}
 		after := func(what string, fresh bool) {
