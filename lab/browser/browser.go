@@ -160,6 +160,12 @@ func (b *Tab) Emulate(width int, scheme string) {
 	b.call("Emulation.setEmulatedMedia", params{"features": []params{{"name": "prefers-color-scheme", "value": scheme}}})
 }
 
+// DownloadTo lets the browser save downloads in a directory.
+func (b *Tab) DownloadTo(dir string) {
+	b.t.Helper()
+	b.call("Browser.setDownloadBehavior", params{"behavior": "allow", "downloadPath": dir})
+}
+
 // Navigate starts to load a page.
 func (b *Tab) Navigate(url string) {
 	b.t.Helper()

@@ -113,14 +113,15 @@ func TestTestBedWorksOnAClusterThatKubeinitDidNotBuild(t *testing.T) {
 	digest := regexp.MustCompile(`image program .*(sha256:\w+)`).FindStringSubmatch(s.want(0, alice+"planet run local.yaml", "uploading the image program"))[1]
 	s.want(0, "grep -r "+digest+" local-results/runs/*/run.json", `"imageID"`)
 	s.want(0, "grep -w supervise local-results/runs/*/manifests.json")
-	s.want(1, bob+"planet run local-results/local.tar.gz", "does not include the image program", "--archive-images")
+	s.want(1, bob+"planet run local-results/local.tar.gz --backend cluster", "does not include the image program", "--archive-images")
 	s.want(0, alice+"planet run local.yaml --archive-images")
 	// The replay has nothing but the archive.
 	s.want(0, "mv build elsewhere")
 	for _, h := range w.Hosts() {
 		mustSSH(t, w, h.Name(), "ctr -n k8s.io images rm --sync $(ctr -n k8s.io images ls | awk '/^127.0.0.1/ {d[$3]} {n[$1] = $3} END {for (i in n) if (n[i] in d) print i}')", "")
 	}
-	s.want(0, bob+"planet run local-results/local.tar.gz", digest, "the same locations and the same images")
+	s.want(3, bob+"planet run local-results/local.tar.gz --backend cluster", digest, "verdict: undecided",
+		"the same locations and the same images")
 	s.want(0, alice+"get pods && "+bob+"get pods", "No resources found in alice", "No resources found in bob")
 	s.want(0, "kubectl planet uninstall --yes")
 }

@@ -1,6 +1,6 @@
 //go:build site
 
-// Package sitetest opens the manual's site in Chromium: make e2e-site.
+// Package sitetest opens the manual's site and the report of an experiment in Chromium: make e2e-site.
 package sitetest
 
 import (
@@ -43,8 +43,8 @@ func must(t *testing.T, err error) {
 	}
 }
 
-// openSite serves the site on a host without a network, and opens the first page there.
-func openSite(t *testing.T) *browser.Tab {
+// open serves pages on a host without a network, and opens one of them there.
+func open(t *testing.T, pages http.Handler, url string) *browser.Tab {
 	t.Helper()
 	world, err := netlab.Start(t.Context(), netlab.Topology{Hosts: []netlab.HostSpec{{Name: "laptop"}}})
 	must(t, err)
@@ -52,10 +52,16 @@ func openSite(t *testing.T) *browser.Tab {
 	host := world.Host("laptop")
 	listener, err := host.Listen(t.Context(), "tcp", address)
 	must(t, err)
-	server := &http.Server{Handler: http.StripPrefix(prefix, http.FileServer(http.Dir(root+"/bin/site")))}
+	server := &http.Server{Handler: pages}
 	go func() { _ = server.Serve(listener) }() // Close ends the server
 	t.Cleanup(func() { must(t, server.Close()) })
-	tab := browser.Open(t, host, home)
+	return browser.Open(t, host, url)
+}
+
+// openSite opens the first page of the site.
+func openSite(t *testing.T) *browser.Tab {
+	t.Helper()
+	tab := open(t, http.StripPrefix(prefix, http.FileServer(http.Dir(root+"/bin/site"))), home)
 	tab.AwaitText("h1", "Planetmesh manual")
 	tab.Await("document.readyState === 'complete'")
 	return tab

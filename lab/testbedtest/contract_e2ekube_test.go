@@ -37,9 +37,12 @@ func TestArchivesReplayOnTheOtherBackEnd(t *testing.T) {
 		return s
 	}
 	const local = "--backend=local"
-	previous := runOn(local, "../../examples/experiments/blocks.yaml", "--runs=1", "--set=nodes=4")
+	previous := runOn(local, "../../examples/experiments/blocks.yaml", "--runs=3", "--set=nodes=4")
 	for _, backend := range []string{"--namespace=" + newNamespace(t).name, local} {
-		previous = runOn(backend, previous.Archive, "--tolerance=5")
+		previous = runOn(backend, previous.Archive, "--tolerance=20") // for all statistics, with their margins
+		if previous.Replay.DeviationPercent > 5 {
+			t.Errorf("%s: the means differ by more than 5 %%", backend)
+		}
 		if !previous.Replay.SamePlacement {
 			t.Errorf("%s: the pods had other locations", backend)
 		}

@@ -19,7 +19,7 @@ spec:
 apiVersion: v1
 kind: ConfigMap
 metadata: {name: planet-info, namespace: planet-system}
-data: {image: IMAGE, protocol: "2", revision: "2"}
+data: {image: IMAGE, protocol: "2", revision: "3"}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role

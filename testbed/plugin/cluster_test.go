@@ -31,6 +31,8 @@ type fakeCluster struct {
 	rtt       time.Duration
 	// samples, if not nil, replaces metrics. It gets the start of the timeline.
 	samples func(start time.Time) string
+	// written has the files that the container has written into its working directory.
+	written map[string]string
 	// damage is written before the probes of each pod.
 	damage string
 	// oomKills is the number of times that each container is OOM-killed and restarted.
@@ -256,7 +258,13 @@ func (c *fakeCluster) exec(out io.Writer, args []string) error {
 	if c.samples != nil {
 		metrics = c.samples(time.Now().Add(-time.Minute))
 	}
-	for name, text := range map[string]string{sidecar.MetricsFile: metrics, sidecar.SamplesFile: c.damage + probes(netip.MustParseAddr("10.0.0.0")), "deep/file.txt": "data"} {
+	files := map[string]string{
+		sidecar.MetricsFile: metrics, sidecar.SamplesFile: c.damage + probes(netip.MustParseAddr("10.0.0.0")), "deep/file.txt": "data",
+	}
+	for name, text := range c.written {
+		files[sidecar.WrittenDir+"/app/"+name] = text
+	}
+	for name, text := range files {
 		if err := w.WriteHeader(&tar.Header{Name: name, Size: int64(len(text))}); err != nil {
 			return err
 		}

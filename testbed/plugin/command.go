@@ -54,7 +54,8 @@ func newRoot(program kubectl.Program) *cobra.Command {
   kubectl planet run blocks-results/blocks.tar.gz    # repeat it, and compare
   kubectl planet up blocks.yaml                      # leave its pods running, for exec, logs, forward and capture
 
-Exit codes: 0 success, 1 failure, 2 wrong command line, 3 a run stayed invalid, or the result of rtt or of a replay is outside its tolerance.`,
+Exit codes: 0 success, 1 failure, 2 wrong command line, 3 a run stayed invalid,
+rtt is outside its tolerance, or a comparison is not equivalent.`,
 		Version:           version.String(),
 		CompletionOptions: cobra.CompletionOptions{DisableDefaultCmd: true},
 	}

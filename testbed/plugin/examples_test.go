@@ -15,7 +15,7 @@ func TestExamplesAreValid(t *testing.T) {
 	studies, err := filepath.Glob("../../examples/studies/*.yaml")
 	must(t, err)
 	for _, file := range append(files, studies...) {
-		e, _, err := load(file)
+		e, _, err := load(file, renaming{})
 		must(t, err)
 		if e.Version != manifest.APIVersion {
 			t.Errorf("%s has the apiVersion %s, want %s", file, e.Version, manifest.APIVersion)

@@ -4,12 +4,17 @@ import (
 	"crypto/sha256"
 	"fmt"
 	"io"
+	"io/fs"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strings"
 
+	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/testbed/plugin/backend/local"
 	"github.com/planetmesh/planetmesh/testbed/plugin/hostview"
+	"github.com/planetmesh/planetmesh/testbed/plugin/results"
+	"github.com/planetmesh/planetmesh/testbed/project"
 )
 
 // A pod with the image $(planet.host) reads the programs and files of this machine directly, without a snapshot.
@@ -66,4 +71,69 @@ func copyRegularFile(w io.Writer, name string) {
 	}
 	defer f.Close()
 	_, _ = io.Copy(w, f)
+}
+
+// watchWorkingDirectory covers the files that no command names, such as modules. It fails if one has changed since the
+// directory's first run, and the returned function names those that change later. A new file changes no program by itself.
+func watchWorkingDirectory(d *results.Directory, experimentFile string) (func() []string, error) {
+	first, err := d.HostFiles(func() hostview.Digests { return stampWorkingDirectory(experimentFile) })
+	if err != nil {
+		return nil, err
+	}
+	changes := func() []string {
+		now := hostview.Digests{}
+		for name, was := range first {
+			now[name] = stamp(name, strings.HasPrefix(was, "sha256:"))
+		}
+		return first.Differences(now)
+	}
+	if changed := changes(); len(changed) > 0 {
+		return nil, cli.Hint(fmt.Errorf("the working directory has changed since the runs in %s: %s", d.Path, abbreviate(changed)),
+			"restore those files, or name another directory with --out")
+	}
+	return changes, nil
+}
+
+// stampWorkingDirectory returns a digest of each file that may belong to a program. It leaves out hidden files, documents,
+// results, the experiment file and the output of this command. It reads only so much, because each run repeats that.
+func stampWorkingDirectory(experimentFile string) hostview.Digests {
+	digests, budget := hostview.Digests{}, int64(32<<20)
+	experiment, _ := os.Stat(experimentFile) // SameFile is false for nil
+	stdout, _ := os.Stdout.Stat()
+	stderr, _ := os.Stderr.Stat()
+	_ = filepath.WalkDir(".", func(name string, entry fs.DirEntry, err error) error {
+		if err != nil || name == "." {
+			return nil // a pod cannot read the directory either
+		}
+		skipped := strings.HasPrefix(entry.Name(), ".") || entry.Name() == "__pycache__"
+		if entry.IsDir() && (skipped || results.IsDirectory(name)) {
+			return fs.SkipDir
+		}
+		info, err := entry.Info()
+		if err != nil || skipped || !info.Mode().IsRegular() || isDocument(name) || len(digests) == project.MaxFiles {
+			return nil
+		}
+		if !os.SameFile(info, experiment) && !os.SameFile(info, stdout) && !os.SameFile(info, stderr) {
+			byContent := info.Size() <= budget
+			if digests[name] = stamp(name, byContent); byContent {
+				budget -= info.Size()
+			}
+		}
+		return nil
+	})
+	return digests
+}
+
+// stamp returns a digest of the content of a file, or of its size and time. It returns "" for a missing file.
+func stamp(name string, byContent bool) string {
+	info, err := os.Stat(name)
+	switch {
+	case err != nil:
+		return ""
+	case !byContent:
+		return fmt.Sprintf("stat:%d,%d", info.Size(), info.ModTime().UnixNano())
+	}
+	sum := sha256.New()
+	copyRegularFile(sum, name)
+	return fmt.Sprintf("sha256:%x", sum.Sum(nil))
 }

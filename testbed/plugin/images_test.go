@@ -64,7 +64,7 @@ func TestLocalImagesAreUploadedArchivedAndReplayed(t *testing.T) {
 		mustHave(t, "test-results/runs/001-001/manifests.json", `"127.0.0.1:17948/c0000201/app@sha256:`)
 		mustHave(t, "test-results/runs/001-001/manifests.json", `"/server",`)
 
-		const replay = "run test-results/test.tar.gz"
+		const replay = "run test-results/test.tar.gz --runs 2"
 		exit(1, replay, "does not include the image app", "--archive-images")
 		exit(0, replay+" --image app=server,idle=server --out by-path")
 		build("2")

@@ -27,7 +27,7 @@ func TestManifestsAreInTheArchive(t *testing.T) {
 		must(t, os.Remove("store.yaml"))
 		for _, file := range []string{archive, "test-results/experiment.yaml --set pods=2 --out unpacked"} {
 			c := newCluster()
-			if mustRun(t, c, file+" -n other"); !strings.Contains(c.created[0], "store-0.other.svc") || len(c.objects) > 0 {
+			if mustRun(t, c, file+" -n other --runs 2"); !strings.Contains(c.created[0], "store-0.other.svc") || len(c.objects) > 0 {
 				t.Errorf("%s: created %s, and left %v", file, c.created[0], c.objects)
 			}
 		}

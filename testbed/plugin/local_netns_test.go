@@ -167,14 +167,18 @@ func TestLocalPodCannotReachOtherFilesOfItsUser(t *testing.T) {
 		t.Errorf("the runner has followed the pod's link: %v\n%s", err, text)
 	}
 	r.planet(1, "run test-results/test.tar.gz", "--allow-host")
-	r.planet(0, "run test-results/test.tar.gz --allow-host", "ran programs of this machine", "and the programs of this machine")
+	r.planet(3, "run test-results/test.tar.gz --allow-host", "undecided", "ran programs of this machine", "and the programs of this machine")
 }
 
 func TestLocalRunsOfAnEditedProgramAreNotMixed(t *testing.T) {
 	r := newResearcher(t, hostPod("sh node.sh; cat /proc/uptime"))
 	must(t, os.WriteFile(r.home+"/node.sh", []byte("echo 1"), 0o644))
+	writeFiles(t, r.home, map[string]string{"lib/module.sh": "1", "paper.tex": "1"})
 	r.planet(0, "run test.yaml")
-	r.planet(0, "run test.yaml", "earlier runs count")
+	writeFiles(t, r.home, map[string]string{"paper.tex": "2"})
+	r.planet(0, "run test.yaml", "has 1 of 1 runs")
+	writeFiles(t, r.home, map[string]string{"lib/module.sh": "2"})
+	r.planet(1, "run test.yaml --runs 2", "lib/module.sh differs")
 	must(t, os.WriteFile(r.home+"/node.sh", []byte("echo 2"), 0o644))
 	r.planet(1, "run test.yaml --runs 2", "another workload, program")
 }
@@ -218,7 +222,7 @@ func TestLocalRunsImagesOfFilesAndOfARegistry(t *testing.T) {
 	must(t, err)
 	must(t, remote.Write(tag, saved))
 	r.planet(0, "run test.yaml --archive-images", "file 1", "pulled 2")
-	r.planet(0, "run test-results/test.tar.gz", "/tools@sha256:", "the same images")
+	r.planet(0, "run test-results/test.tar.gz --runs 2", "/tools@sha256:", "the same images")
 }
 
 func TestLocalAndClusterReplayEachOthersArchives(t *testing.T) {
@@ -227,15 +231,17 @@ func TestLocalAndClusterReplayEachOthersArchives(t *testing.T) {
 ---
 {apiVersion: batch/v1, kind: Job, metadata: {name: app}, spec: {parallelism: 2, template: {spec: {restartPolicy: Never, nodeSelector: {disk: ssd},
   containers: [{name: app, image: $(planet.image), imagePullPolicy: Never, args: [--version]}]}}}}`)
-	onCluster := func(file, out string) {
+	onCluster := func(code int, file, out string) {
 		synctest.Test(t, func(t *testing.T) {
-			mustRun(t, newCluster(), filepath.Join(r.home, file)+" --out "+filepath.Join(r.home, out))
+			mustExit(t.Context(), t, newCluster(), code, "run "+filepath.Join(r.home, file)+" --out "+filepath.Join(r.home, out))
 		})
 	}
-	onCluster("test.yaml", "first")
+	onCluster(0, "test.yaml", "first")
 	r.planet(1, "run test.yaml", "does not support nodeSelector")
-	r.planet(0, "run first/test.tar.gz --out second", "the same locations")
-	onCluster("second/test.tar.gz", "third")
+	// A kubeconfig alone sends no replay to a cluster. The local pods lack the metric of the fake cluster.
+	r.with("KUBECONFIG="+r.home+"/config").planet(3, "run first/test.tar.gz --out second", "run on this machine", "the same locations")
+	onCluster(3, "second/test.tar.gz", "third")
+	mustHave(t, r.home+"/third/comparison.csv", ",undecided\n")
 }
 
 // current is an experiment of the current version, with a Planet of one site.

@@ -21,7 +21,7 @@ func TestExperimentsOfTheManualAreValid(t *testing.T) {
 				continue
 			}
 			found = true
-			e, _, err := load(writeFile(t, page, block))
+			e, _, err := load(writeFile(t, page, block), renaming{})
 			must(t, err)
 			_, err = e.Check()
 			must(t, err)

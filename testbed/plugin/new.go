@@ -38,8 +38,9 @@ var isNewName = pattern.Matcher(`^[a-z]([-a-z0-9]{0,48}[a-z0-9])?$`)
 
 // draft is the experiment that new writes.
 type draft struct {
+	Metric          string // that the report leads with, if it is known
 	Name, Image     string
-	Pods            int
+	Pods, Runs      int
 	Duration        time.Duration
 	Command, Client []string // the commands of the pods, and of the optional client pod
 	Limited         bool     // the project has only the paths of Include
@@ -101,6 +102,7 @@ func (d *draft) file() string { return d.Name + ".yaml" }
 // complete checks the draft, and chooses its image and its project. Without a command, the pods run the ping of the
 // planet-agent image. With a command and without --image, the pods run the command in a snapshot of the working directory.
 func (d *draft) complete(home string) error {
+	d.Runs = 1
 	clients := min(1, len(d.Client)) // the number of client pods
 	hasCommandFlags := d.Image != "" || d.Duration > 0 || d.Client != nil
 	switch {
@@ -114,7 +116,9 @@ func (d *draft) complete(home string) error {
 		return errors.New("--image, --duration and --client want a command after --")
 	case len(d.Command) == 0:
 		d.Image = "$(planet.image)"
-		d.Command = []string{sidecar.Program, "ping", "--for", "5s", "--series"}
+		d.Runs = 3 // so that the first report has confidence intervals, and the first replay a verdict
+		d.Metric = "rtt_ms"
+		d.Command = []string{sidecar.Program, "ping", "--for", "5s"}
 	case d.Image == "":
 		d.Image = "$(planet.project)"
 		d.limitProject(home)

@@ -13,7 +13,10 @@ apiVersion: planetmesh.io/v1alpha4
 kind: Experiment
 metadata: {name: "{{.Name}}"}
 spec:
-  runs: 1
+  runs: {{.Runs}}
+{{- with .Metric}}
+  plot: {y: "{{.}}"}
+{{- end}}
 {{- with .Duration}}
   duration: {{duration .}}
 {{- end}}

@@ -12,7 +12,7 @@ func TestNewWritesAValidExperimentAndOverwritesNothing(t *testing.T) {
 		"single": "--pods 1 --client wget --image busybox -- httpd",
 	} {
 		mustExit(t.Context(), t, nil, 0, "new "+name+" "+args)
-		e, _, err := load(name + ".yaml")
+		e, _, err := load(name+".yaml", renaming{})
 		must(t, err)
 		if checked, err := e.Check(); err != nil || len(checked.Warnings) > 0 || checked.UsesProject != (name == "own") {
 			t.Errorf("%s: %+v, %v", name, checked, err)

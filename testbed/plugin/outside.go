@@ -1,6 +1,7 @@
 package plugin
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -93,7 +94,7 @@ func (s *snapshot) resolveCommands(checked manifest.Checked, env []string) {
 func (s *snapshot) compareWithAuthor(env []string) error {
 	author, err := s.readAuthorsRecord()
 	if err != nil {
-		return fmt.Errorf("read %s of the archive: %w", results.ProjectInfoFile, err)
+		return err
 	}
 	b := hostview.NewBuilder(hostview.Project{Dir: author.Directory, Has: s.has}, s.shell.Getenv("HOME"))
 	extraPath := "/usr/local/bin:/usr/bin:/bin" // the pods search these directories after the author's PATH
@@ -134,15 +135,25 @@ func (s *snapshot) compareWithAuthor(env []string) error {
 
 // readAuthorsRecord reads what the archive has recorded about the author's machine.
 // Of the author's variables, it keeps only those that pods may inherit.
-func (s *snapshot) readAuthorsRecord() (author results.Project, _ error) {
-	err := s.readArchived(results.ProjectInfoFile, func(r io.Reader) error {
-		return json.NewDecoder(io.LimitReader(r, manifest.MaxSize)).Decode(&author)
-	})
+func (s *snapshot) readAuthorsRecord() (results.Project, error) {
+	author, err := s.readProjectInfo()
 	if err == nil && (!filepath.IsAbs(author.Directory) || filepath.Clean(author.Directory) != author.Directory) {
-		err = errors.New("directory: want an absolute path")
+		err = errors.New(results.ProjectInfoFile + " of the archive: directory: want an absolute path")
 	}
 	author.Env = hostview.Environment(cli.Std{Env: author.Env}.Getenv)
 	return author, err
+}
+
+// readProjectInfo reads results.ProjectInfoFile of the archive.
+func (s *snapshot) readProjectInfo() (author results.Project, _ error) {
+	err := s.readArchived(results.ProjectInfoFile, func(r io.Reader) error {
+		text, err := io.ReadAll(io.LimitReader(r, manifest.MaxSize))
+		return cmp.Or(err, json.Unmarshal(ownHome(s.shell, s.trusted).apply(text), &author))
+	})
+	if err != nil {
+		return author, fmt.Errorf("read %s of the archive: %w", results.ProjectInfoFile, err)
+	}
+	return author, nil
 }
 
 // observe returns the current digests for the paths of a record. A recorded directory may contain the project or

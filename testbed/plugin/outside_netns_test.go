@@ -46,7 +46,8 @@ func TestLocalRunsAndReplaysHaveTheRecordedEnvironmentOrNameTheDifference(t *tes
 	r.addEnvironment("work/.venv")
 	r.activate("work/.venv").planet(0, "run work/test.yaml", "v 7", "the archive lacks", "/.venv/lib")
 	r.planet(0, "run work/test.yaml --runs 2", "v 7", "your shell has another PATH")
-	r.planet(0, "run test-results/test.tar.gz --runs 1", "v 1", "/.venv/lib is missing", "/.venv/bin/sh is missing", "other images")
+	r.planet(3, "run test-results/test.tar.gz --runs 1", "different", "v 1",
+		"/.venv/lib is missing", "/.venv/bin/sh is missing", "other images")
 	r.planet(0, "run test-results/test.tar.gz --runs 1 --allow-host --out trusting", "v 7", "the same images")
 	writeFiles(t, r.home, map[string]string{"work/.venv/lib/v": "8"})
 	r.planet(1, "run work/test.yaml --runs 3", "/.venv/lib differs")
@@ -75,7 +76,7 @@ func TestLocalRunIsInvalidAfterAChangeOfAScriptsProgramOrOfLinkedData(t *testing
 	r.changeDuringRun("bin/tool", "dataset/n")
 	r.planet(3, "run work/test.yaml", "/bin/tool differs", "/dataset differs")
 	r.planet(0, "run work/test.yaml --out steady")
-	r.with().planet(0, "run steady/test.tar.gz", "/bin/tool is missing", "/dataset is missing")
+	r.with().planet(3, "run steady/test.tar.gz", "undecided", "/bin/tool is missing", "/dataset is missing")
 }
 
 func TestLocalProgramInPathThatNoScriptNamesIsACaution(t *testing.T) {
@@ -101,4 +102,19 @@ echo unbuffered,$PYTHONUNBUFFERED >> /outputs/metrics.csv`
 	must(t, os.WriteFile(r.home+"/n", nil, 0o644))
 	r.with("ROUNDS=50", "OMP_NUM_THREADS=2", "UNRELATED=1").
 		planet(0, "run work/test.yaml", "variables of your shell: OMP_NUM_THREADS, ROUNDS;", "cannot read ../n", "unbuffered 1")
+}
+
+func TestLocalTrustedReplayFindsTheCommandInTheUsersOwnHome(t *testing.T) {
+	r := newResearcher(t, "")
+	writeFiles(t, r.home, map[string]string{
+		"tools/bin/tool": "#!/bin/sh\necho v,7 >>/outputs/metrics.csv",
+		"work/test.yaml": current(waived) + projectJob(1, r.home+"/tools/bin/tool"),
+	})
+	r.planet(0, "run work/test.yaml", "v 7")
+	for h, content := range untar(t, r.home+"/test-results/test.tar.gz") {
+		if strings.Contains(string(content), r.home) {
+			t.Errorf("%s has the home directory", h.Name)
+		}
+	}
+	r.planet(0, "run test-results/test.tar.gz --allow-host --runs 2", "v 7", "the same images")
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"slices"
 
 	"github.com/spf13/cobra"
 
@@ -15,9 +16,10 @@ import (
 )
 
 // prepare reads and checks an experiment, opens its back end and its results directory, and takes the snapshot of its project.
-// It then calls use with a runner, which is valid only during that call. Both planet run and planet up begin this way.
-func prepare(cmd *cobra.Command, open opener, file string, f *runFlags, use func(*runner.Runner, manifest.Checked) error) error {
-	e, original, err := load(file)
+// It then calls use with a runner and a publisher, which are valid only during that call.
+// Both planet run and planet up begin this way.
+func prepare(cmd *cobra.Command, open opener, file string, f *runFlags, use func(*runner.Runner, *publisher) error) error {
+	e, original, err := load(file, ownHome(cli.StdOf(cmd), f.allowHost))
 	if err != nil {
 		return err
 	}
@@ -56,14 +58,19 @@ func prepare(cmd *cobra.Command, open opener, file string, f *runFlags, use func
 	}
 
 	// The directory accepts further runs only with the same hash, so the hash covers all that decides the results.
+	hashOf := func(c manifest.Checked) string {
+		if replay {
+			c.Hash = fmt.Sprintf("%s, replay of %d, unpinned %t", c.Hash, original.Records[0].Started.UnixNano(), f.unpinned)
+		}
+		if c.UsesHost {
+			c.Hash += ", host files " + hashHostFiles(c.HostWords)
+		}
+		return c.Hash
+	}
 	out := cmp.Or(f.out, e.Name+"-results")
-	state := results.State{Target: engine.Target(), Hash: checked.Hash, Resources: checked.Resources}
+	state := results.State{Target: engine.Target(), Hash: hashOf(checked), Resources: checked.Resources}
 	if replay {
 		out = cmp.Or(f.out, e.Name+"-replay")
-		state.Hash = fmt.Sprintf("%s, replay of %d, unpinned %t", state.Hash, original.Records[0].Started.UnixNano(), f.unpinned)
-	}
-	if checked.UsesHost {
-		state.Hash += ", host files " + hashHostFiles(checked.HostWords)
 	}
 	if err := os.MkdirAll(out, 0o755); err != nil {
 		return err
@@ -79,12 +86,8 @@ func prepare(cmd *cobra.Command, open opener, file string, f *runFlags, use func
 	} else if len(deleted) > 0 {
 		fmt.Fprintf(progress, "deleted %d objects of an interrupted run\n", len(deleted))
 	}
-	if err := d.Begin(e, state); err != nil {
+	if err := d.Begin(e, state, d.State.Hash != state.Hash && extends(e, d, hashOf)); err != nil {
 		return err
-	}
-	if checked.UsesHost && len(d.Records) > 0 {
-		fmt.Fprintln(progress, "warning: earlier runs count; if you have changed a file that no command names, such as a module, "+
-			"choose another directory with --out")
 	}
 
 	r := runner.Runner{Backend: engine, Agent: agent, Streams: f.streams, Experiment: e, Directory: d, Original: original,
@@ -92,15 +95,21 @@ func prepare(cmd *cobra.Command, open opener, file string, f *runFlags, use func
 	r.Command = f.commandLine(file)
 	// The runner calls each of r.Checks for each run. The checks report files of this machine that have changed meanwhile.
 	if checked.UsesHost {
-		changes := watchHostFiles(checked.HostWords)
-		r.Checks = append(r.Checks, func(run *results.Record) { noteChanges(run, changes()) })
+		named := watchHostFiles(checked.HostWords)
+		others, err := watchWorkingDirectory(d, file)
+		if err != nil {
+			return err
+		}
+		r.Checks = append(r.Checks, func(run *results.Record) { noteChanges(run, append(named(), others()...)) })
 	}
+	p := &publisher{experiment: e, directory: d, checked: checked, approved: f.publish, shell: cli.StdOf(cmd), replay: replay}
 	if checked.UsesProject {
 		taken, err := newSnapshot(file, e, d, replay, cli.StdOf(cmd))
 		if err != nil {
 			return err
 		}
 		defer taken.close()
+		p.snapshot = taken
 		taken.trusted = taken.trusted || f.allowHost
 		if err := taken.take(checked, &f.images.set); err != nil {
 			return err
@@ -114,5 +123,21 @@ func prepare(cmd *cobra.Command, open opener, file string, f *runFlags, use func
 	for _, doubt := range d.Doubts { // the cautions that concern all runs
 		fmt.Fprintln(progress, "warning:", cli.Plain(doubt))
 	}
-	return use(&r, checked)
+	return use(&r, p)
+}
+
+// extends reports whether an experiment is that of a directory's runs, with further values of its parameters.
+func extends(e *manifest.Experiment, d *results.Directory, hashOf func(manifest.Checked) string) bool {
+	earlier := *e
+	earlier.Parameters = slices.Clone(e.Parameters)
+	if len(d.Records) == 0 || earlier.Set(d.Parameters(e)...) != nil {
+		return false
+	}
+	for i, p := range earlier.Parameters {
+		if slices.ContainsFunc(p.Values, func(value string) bool { return !slices.Contains(e.Parameters[i].Values, value) }) {
+			return false
+		}
+	}
+	checked, err := earlier.Check()
+	return err == nil && hashOf(checked) == d.State.Hash
 }

@@ -31,6 +31,7 @@ import (
 // image, local pods mount an unpacked copy (takeCopy), and see programs of this machine (outside.go). With a base image,
 // the pods unpack the tar archive from an image of its own (takeImage).
 type snapshot struct {
+	file       string // the experiment file or the archive
 	experiment *manifest.Experiment
 	directory  *results.Directory
 	shell      cli.Std // has the variables of the user's shell
@@ -44,6 +45,7 @@ type snapshot struct {
 	unpacked string          // the directory of an unpacked archive, or ""
 	resumes  bool            // the results directory has runs already, and has their snapshot
 	earlier  results.Project // what those runs have recorded about the project
+	outdated []string        // the files that have changed since those runs, and that no pod reads
 	warnings []string        // for the user; the report does not need them
 
 	copyDir string          // the temporary directory with the unpacked snapshot
@@ -56,7 +58,7 @@ type snapshot struct {
 
 // newSnapshot finds the project of an experiment file, or of an archive.
 func newSnapshot(file string, e *manifest.Experiment, d *results.Directory, replay bool, shell cli.Std) (*snapshot, error) {
-	s := &snapshot{experiment: e, directory: d, shell: shell, trusted: !replay, resumes: len(d.Records) > 0}
+	s := &snapshot{file: file, experiment: e, directory: d, shell: shell, trusted: !replay, resumes: len(d.Records) > 0}
 	switch {
 	case replay:
 		s.readArchived = func(name string, read func(io.Reader) error) error { return results.ReadFile(file, name, read) }
@@ -90,8 +92,8 @@ func (s *snapshot) pack(w io.Writer) error {
 	}
 	err := s.readArchived(manifest.ProjectFile, func(r io.Reader) error {
 		const overhead = project.MaxFiles * 2048 // of the tar format
-		_, err := io.Copy(w, io.LimitReader(r, s.experiment.Project.MaxSize+overhead))
-		return err
+		limit := s.experiment.Project.MaxSize
+		return project.Rewrite(w, io.LimitReader(r, limit+overhead), limit, ownHome(s.shell, s.trusted).edit)
 	})
 	if errors.Is(err, fs.ErrNotExist) {
 		return errors.New("the archive has no " + manifest.ProjectFile)
@@ -103,6 +105,9 @@ func (s *snapshot) pack(w io.Writer) error {
 // In that case, take fails if the project, or a recorded file outside the project, has changed since then.
 // It compares the project with the stored snapshot in the background, while it unpacks the snapshot.
 func (s *snapshot) take(checked manifest.Checked, images *image.Set) (err error) {
+	if err := s.cautionAboutOmissions(); err != nil {
+		return err
+	}
 	var changed []string
 	var comparing errgroup.Group
 	if s.resumes {
@@ -248,15 +253,10 @@ func (s *snapshot) cautionAboutEdits() error {
 	return err
 }
 
-// cautionAboutFiles warns the author if the archive will have files that look like secrets,
-// or will lack the targets of symbolic links.
+// cautionAboutFiles warns the author if the archive will lack the targets of symbolic links.
 func (s *snapshot) cautionAboutFiles() {
 	if s.source == nil { // the project comes from an archive, so the user is not its author
 		return
-	}
-	if secrets := s.index.Secrets(); len(secrets) > 0 {
-		s.caution("the archive gets files that look like secrets: %s; to leave them out, list them in %s and choose a new --out",
-			abbreviate(secrets), ignoreFile)
 	}
 	if s.experiment.Project.Image == "" { // resolveCommands has named the targets of the links
 		return
@@ -299,8 +299,15 @@ func (s *snapshot) has(name string) bool {
 	return ok
 }
 
-// checkUnchanged refuses to resume if files of the project have changed since the earlier runs.
-func (s *snapshot) checkUnchanged(changed []string) error {
+// checkUnchanged refuses to resume if files of the project have changed since the earlier runs, and a pod may read them.
+func (s *snapshot) checkUnchanged(changed []string) (err error) {
+	if s.outdated, err = s.unread(changed); err != nil {
+		return err
+	}
+	changed = slices.DeleteFunc(changed, func(name string) bool { return slices.Contains(s.outdated, name) })
+	if len(s.outdated) > 0 {
+		s.warn("the runs go on with the first snapshot, without your changes of %s, which no program names", abbreviate(s.outdated))
+	}
 	if len(changed) > 0 {
 		return cli.Hint(fmt.Errorf("the project has changed since the runs in %s: %s", s.directory.Path, abbreviate(changed)),
 			"name another directory with --out; if these files do not matter, list them in "+ignoreFile+
@@ -345,4 +352,38 @@ func (c *comparer) Write(b []byte) (int, error) {
 		return 0, errors.New("the bytes differ")
 	}
 	return len(b), nil
+}
+
+// cautionAboutOmissions says that an archive lacks files that its author's pods had.
+func (s *snapshot) cautionAboutOmissions() error {
+	if s.source != nil {
+		return nil
+	}
+	author, err := s.readProjectInfo()
+	s.info.LeftOut, s.info.Needed = author.LeftOut, author.Needed
+	const advice = "ask the author to pack it again with --publish PATH"
+	if len(author.Needed) > 0 {
+		s.directory.OtherPrograms = true
+		s.caution("the archive lacks %s, which the experiment needs; %s", abbreviate(author.Needed), advice)
+	} else if author.LeftOut > 0 {
+		s.warn("the archive lacks %d hidden or ignored paths of its author's project; if a program misses a file, %s", author.LeftOut, advice)
+	}
+	return err
+}
+
+// currentSource returns the author's directory with the exclusions of this moment. It returns nil for a project from an
+// archive. The experiment file of a results directory has a snapshot that no exclusions have been applied to yet.
+func (s *snapshot) currentSource() (*project.Source, error) {
+	p := s.experiment.Project
+	if s.source == nil {
+		if s.unpacked == "" || !results.IsDirectory(s.unpacked) {
+			return nil, nil
+		}
+		p.Directory, p.Include = filepath.Join(s.unpacked, ".."), nil // the usual place of the results
+		if info, err := os.Stat(s.info.Directory); err == nil && info.IsDir() {
+			p.Directory = s.info.Directory
+		}
+	}
+	source, err := projectSource(p, "", s.file)
+	return &source, err
 }

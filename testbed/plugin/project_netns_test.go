@@ -30,7 +30,7 @@ func newAuthor(t *testing.T, experiment string, files map[string]string) researc
 }
 
 func TestLocalSweepUsesOneWritableSnapshotWhichAReviewerReplays(t *testing.T) {
-	const script = `test ! -e state; touch state; test ! -e "$HOME/test.yaml"; touch "$HOME/cache"
+	const script = `test ! -e state; echo kept >state; test ! -e "$HOME/test.yaml"; touch "$HOME/cache"
 echo user,$(id -u) >> /outputs/metrics.csv; ./tool >> /outputs/metrics.csv || echo "no tool"
 echo answer,$(cat data/n) >> /outputs/metrics.csv`
 	r := newAuthor(t, current("runs: 2, "+waived)+projectJob(2, "sh -e node.sh"), map[string]string{"node.sh": script, "data/n": "42"})
@@ -53,9 +53,10 @@ echo answer,$(cat data/n) >> /outputs/metrics.csv`
 		!strings.Contains(out.String(), fmt.Sprint("tool 7, user ", user)) {
 		t.Fatalf("%v: %s", err, &out)
 	}
+	mustHave(t, r.home+"/test-results/runs/001-001/pods/app-0/outputs/planet-workdir/app/state", "kept")
 	r.planet(1, "run work/test.yaml --runs 3", "has changed since the runs in test-results: data/n")
 	must(t, os.RemoveAll(r.home+"/work"))
-	r.planet(0, "run test-results/test.tar.gz --runs 1", "answer 42,", "/tools/bin/tool is missing", "other images")
+	r.planet(3, "run test-results/test.tar.gz --runs 1", "different", "answer 42,", "/tools/bin/tool is missing", "other images")
 	r.planet(0, "run test-results/test.tar.gz --runs 1 --allow-host --out trusting", "tool 7", "the same images")
 }
 
@@ -65,7 +66,7 @@ func TestLocalProjectRunsOnABaseImage(t *testing.T) {
 	must(t, exec.Command("sh", "-ec", `mkdir "$0"; cp --parents -L -t "$0" /bin/sh $(ldd /bin/sh | grep -o '/[^ ]*')`, r.home+"/root").Run())
 	r.planet(0, "run work/test.yaml --archive-images", "answer 42")
 	must(t, errors.Join(os.RemoveAll(r.home+"/work"), os.RemoveAll(r.home+"/root")))
-	r.planet(0, "run test-results/test.tar.gz", "answer 42", "the same images")
+	r.planet(0, "run test-results/test.tar.gz --runs 2", "answer 42", "the same images")
 }
 
 func TestLocalNewInTheHomeDirectoryIncludesOnlyTheNamedFiles(t *testing.T) {
@@ -91,6 +92,13 @@ func TestLocalRunOfAProgramThatChangesMeanwhileIsInvalid(t *testing.T) {
 		}
 	}()
 	r.planet(3, "run test.yaml", "/node.sh differs", "spec.accept: [image]")
+}
+
+func TestLocalRunIsInvalidAfterAnEditOfAFileThatNoCommandNames(t *testing.T) {
+	r := newResearcher(t, current(waived)+hostJob(1, "Never", "echo waiting; until grep -q 2 lib/*; do sleep 0.1; done"))
+	writeFiles(t, r.home, map[string]string{"lib/module": "1"})
+	r.changeDuringRun("lib/module")
+	r.planet(3, "run test.yaml", "lib/module differs", "spec.accept: [image]")
 }
 
 func TestLocalNewWritesServersWithAClient(t *testing.T) {

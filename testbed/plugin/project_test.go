@@ -96,16 +96,16 @@ func TestClusterGetsTheProjectOnItsBaseImage(t *testing.T) {
 		writeFiles(t, ".", map[string]string{"test.yaml": edits.Replace(experiment), "node.py": "1", ".env": "TOKEN=1"})
 		c := &imageCluster{fakeCluster: newCluster(), store: registry.Store(t.TempDir()), address: "192.0.2.1"}
 		const run = "run test.yaml --set pods=2"
-		mustExit(t.Context(), t, c, 0, run, "uploading the image planet-project", "look like secrets: .env")
+		mustExit(t.Context(), t, c, 0, run, "uploading the image planet-project")
 		for _, want := range []string{`"python:3"`, `"workingDir": "/project"`, `/planet-project@sha256:`, `"unpack"`} {
 			mustHave(t, "test-results/runs/001-001/manifests.json", want)
 		}
 		writeFiles(t, ".", map[string]string{"node.py": "2", "notes.txt": ""})
-		mustExit(t.Context(), t, c, 1, run+" --runs 2", "has changed since the runs in test-results: node.py, notes.txt")
+		mustExit(t.Context(), t, c, 1, run+" --runs 2", "has changed since the runs in test-results: node.py")
 		writeFiles(t, ".", map[string]string{"node.py": "1", ignoreFile: "notes.txt"})
 		mustExit(t.Context(), t, c, 0, run+" --runs 2")
 		must(t, os.Remove("node.py"))
-		mustExit(t.Context(), t, c, 0, "run test-results/test.tar.gz")
+		mustExit(t.Context(), t, c, 0, "run test-results/test.tar.gz --runs 2")
 		mustExit(t.Context(), t, c, 0, "run test-results/experiment.yaml --set pods=2 --out unpacked")
 		var infos []string
 		for _, dir := range []string{"test-results/", "test-replay/", "unpacked/"} {
@@ -113,8 +113,8 @@ func TestClusterGetsTheProjectOnItsBaseImage(t *testing.T) {
 			must(t, err)
 			infos = append(infos, string(text))
 		}
-		if len(slices.Compact(infos)) != 1 {
-			t.Errorf("the snapshots differ: %q", infos)
+		if infos[0] != infos[2] || !strings.Contains(infos[1], `"leftOut": 1`) {
+			t.Errorf("want the same snapshot, which lacks .env in the replay: %q", infos)
 		}
 	})
 }

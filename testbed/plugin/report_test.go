@@ -153,14 +153,15 @@ func TestConfidenceIntervalsJudgeAReplay(t *testing.T) {
 		}
 		archive, ctx := mustRun(t, cluster(70, 100, 130), "test.yaml --set pods=2 --runs 3").Archive, t.Context()
 		mustHave(t, "test-results/statistics.csv", "2,election_ms,mean,3,100,74.52413135,70,130\n")
-		mustExit(ctx, t, cluster(99, 129, 159), 3, "run --tolerance 10 "+archive, "29.0 %")
-		if out := mustExit(ctx, t, cluster(), 0, "run --significant "+archive); !strings.Contains(out, "consistent") {
-			t.Errorf("got %s", out)
-		}
-		mustExit(ctx, t, cluster(299, 300, 301), 3, "run --significant --out far "+archive, "election_ms", "significant")
-		mustHave(t, "far/comparison.csv", ",differs\n")
-		mustExit(ctx, t, cluster(), 0, "run --significant --tolerance 150 --out far "+archive)
-		mustExit(ctx, t, cluster(), 2, "run --significant --runs 1 "+archive, "at least two runs")
-		mustExit(ctx, t, cluster(), 2, "run --significant test.yaml", "for archives")
+		mustExit(ctx, t, cluster(99, 129, 159), 3, "run "+archive, "undecided", "if the archive had")
+		mustExit(ctx, t, cluster(299, 300, 301), 3, "run --significant --out far "+archive, "different: the mean of election_ms")
+		mustHave(t, "far/comparison.csv", ",different\n")
+		mustExit(ctx, t, cluster(), 0, "run --tolerance 300 --out far "+archive)
+		mustHave(t, "far/report.html", "The comparison is equivalent")
+		mustExit(ctx, t, cluster(), 2, "run --tolerance 5 test.yaml", "for archives")
+
+		const newVersion = "run test.yaml --set pods=2 --runs 3 --out new --compare "
+		mustExit(ctx, t, cluster(299, 300, 301), 3, newVersion+archive, "differs from the archive by 200.0 %")
+		mustExit(ctx, t, cluster(), 0, newVersion+"far/test.tar.gz")
 	})
 }

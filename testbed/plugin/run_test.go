@@ -72,8 +72,12 @@ func alwaysInDirectory(t *testing.T, test func(*testing.T)) {
 }
 
 // mustExit runs a command, and checks its exit code and that its standard error has each of the texts.
+// It names the cluster for a replay, which would otherwise run on this machine.
 func mustExit(ctx context.Context, t *testing.T, c kubectl.Program, code int, command string, texts ...string) string {
 	t.Helper()
+	if strings.Contains(command, ".tar.gz") && !strings.Contains(command, "--backend") {
+		command += " --backend cluster"
+	}
 	var out, errs strings.Builder
 	got := cli.Main(ctx, newRoot(c), strings.Fields(command), cli.Std{In: strings.NewReader(""), Out: &out, Err: &errs})
 	if got != code || slices.ContainsFunc(texts, func(text string) bool { return !strings.Contains(errs.String(), text) }) {
@@ -108,7 +112,7 @@ func TestRunCollectsEveryCombinationAndLeavesNothing(t *testing.T) {
 			"network.csv":                     "3,2,app-0,app-2,a,c,0,100,100,11,0,false,ok\n",
 			"pods.csv":                        "3,1,app-2,Job/app,2,c,,app,example.org/app:latest,sha256:1111,0\n",
 			"metrics.csv":                     "2,1,app-1,b,latency_ms,2,20\n",
-			"plot.svg":                        "mean and range of latency_ms",
+			"plot.svg":                        "mean and 95 % CI of latency_ms",
 			"runs/002-001/run.json":           `"kubernetes": "v1.34.4"`,
 			"runs/002-001/manifests.json":     `"parallelism": 3`,
 			"runs/002-001/pods/app-2/app.log": "hello",
@@ -266,16 +270,18 @@ func TestReplayPinsImagesAndCompares(t *testing.T) {
 		archive, ctx := mustRun(t, newCluster(), "test.yaml --runs 1 --set pods=3").Archive, t.Context()
 		must(t, os.Remove("world.json"))
 		c := newCluster()
-		c.server, c.metrics = "https://two", "latency_ms,21\n"
-		s := mustRun(t, c, archive+" --tolerance 10")
-		if r := s.Replay; s.Runs != 1 || !r.SameImages || !r.SamePlacement || len(r.Results) != 1 || r.DeviationPercent < 4.99 || r.DeviationPercent > 5.01 {
+		c.server, c.metrics = "https://two", "latency_ms,10.5\nlatency_ms,31.5\n"
+		mustExit(ctx, t, c, 3, "run "+archive, "undecided", "one more run may decide (--runs 2)")
+		s := mustRun(t, c, archive+" --runs 2")
+		if r := s.Replay; s.Runs != 2 || !r.SameImages || !r.SamePlacement || len(r.Results) != 1 ||
+			r.DeviationPercent < 4.99 || r.DeviationPercent > 5.01 {
 			t.Errorf("got %+v, %+v", s, r)
 		}
 		if job := c.created[0]; !strings.Contains(job, `"image": "example.org/app@sha256:1111"`) || !strings.Contains(job, `"nodeSelector": {}`) {
 			t.Errorf("created %s", job)
 		}
-		out := mustExit(ctx, t, c, 3, "run --tolerance 4 "+archive, "differs from the archive by 5.0 %")
-		for _, want := range []string{"means within 5.0 %", "at least two runs", "1 counted, 0 rejected"} {
+		out := mustExit(ctx, t, c, 3, "run --runs 2 --tolerance 4 "+archive, "differs from the archive by 5.0 %")
+		for _, want := range []string{"means within 5.0 %", "verdict: different", "2 counted, 0 rejected"} {
 			if !strings.Contains(out, want) {
 				t.Errorf("the summary lacks %q:\n%s", want, out)
 			}
@@ -283,7 +289,7 @@ func TestReplayPinsImagesAndCompares(t *testing.T) {
 		mustExit(ctx, t, c, 2, "run --set pods=2 "+archive, "parameters of its archive")
 		c.imageID = "sha256:2222"
 		mustExit(ctx, t, c, 1, "run --out other "+archive, "sha256:2222 is not the image of the archive", "--unpinned")
-		if mustRun(t, c, archive+" --out other --unpinned").Replay.SameImages {
+		if mustRun(t, c, archive+" --out other --unpinned --runs 2").Replay.SameImages {
 			t.Error("the other image is not reported")
 		}
 	})

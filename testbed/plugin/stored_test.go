@@ -132,7 +132,7 @@ func TestStoredResultsOpenReportAndResume(t *testing.T) {
 			c.server, c.ready, c.length, c.metrics = state.Server, true, storedLength, storedMetrics
 			run := func(code int, args string, texts ...string) (s summary) {
 				t.Helper()
-				if out := mustExit(t.Context(), t, c, code, "run --json --namespace "+state.Namespace+" "+args, texts...); code == 0 {
+				if out := mustExit(t.Context(), t, c, code, "run --json --namespace "+state.Namespace+" "+args, texts...); code != 1 {
 					must(t, json.Unmarshal([]byte(out), &s))
 				}
 				return s
@@ -149,7 +149,7 @@ func TestStoredResultsOpenReportAndResume(t *testing.T) {
 			}
 
 			if finished { // before the next command replaces the archive
-				replay := run(0, "test-results/test.tar.gz").Replay
+				replay := run(3, "test-results/test.tar.gz").Replay
 				if !replay.SamePlacement || len(replay.Results) == 0 {
 					t.Errorf("the replay gives %+v", replay)
 				}
@@ -208,11 +208,11 @@ func TestStoredSamplesAreReadAgainWithoutACutOffLine(t *testing.T) {
 		unpack(t, "test/test.tar.gz", ".")
 		c := newCluster()
 		c.metrics = "latency_ms,250\nlatency_ms,250\nlatency_ms,2\n"
-		if s := mustRun(t, c, "test/test.tar.gz --tolerance 0.001 --significant"); len(s.Replay.Results) != 1 {
+		if s := mustRun(t, c, "test/test.tar.gz --tolerance 0.001"); len(s.Replay.Results) != 1 {
 			t.Errorf("got %+v", s.Replay)
 		}
 		c.metrics = "latency_ms,250\n"
-		if s := mustRun(t, c, "test.yaml --set pods=2 --runs 3 --out test"); s.Resumed != 2 || s.Results[0].Min != 250 {
+		if s := mustRun(t, c, "test.yaml --set pods=3,2 --runs 3 --out test"); s.Resumed != 2 || s.Results[0].Min != 250 {
 			t.Errorf("got %+v", s)
 		}
 		mustHave(t, "test/statistics.csv", "2,latency_ms,p50,3,250,")

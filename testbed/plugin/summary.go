@@ -39,6 +39,9 @@ type summary struct {
 	Warnings             []results.Warning   `json:"warnings"`
 	Cautions             []string            `json:"cautions"`
 	Replay               *results.Comparison `json:"replay,omitempty"`
+	Contents             contents            `json:"contents"`
+
+	otherVersion bool // Replay is the result of --compare
 }
 
 // add fills the summary with the results, the counts and the warnings of all runs in a directory.
@@ -107,6 +110,8 @@ func (s summary) print(out io.Writer, records []results.Record) error {
 	fmt.Fprintln(w)
 	if s.Replay != nil && s.Runs == 0 {
 		fmt.Fprintln(w, "replay:  no run counts, so nothing was compared")
+	} else if s.otherVersion {
+		fmt.Fprintln(w, "verdict:", s.Replay.Sentence())
 	} else if s.Replay != nil {
 		same := map[bool]string{true: "the same", false: "other"}
 		images := same[s.Replay.SameImages] + " images"
@@ -114,10 +119,7 @@ func (s summary) print(out io.Writer, records []results.Record) error {
 			images = "the programs of this machine"
 		}
 		fmt.Fprintf(w, "replay:  means within %.1f %% of the archive, with %s locations and %s\n", s.Replay.DeviationPercent, same[s.Replay.SamePlacement], images)
-		// The replay has a value for this metric, but the difference has no confidence interval (Margin).
-		if slices.ContainsFunc(s.Replay.All(), func(d results.Difference) bool { return d.Replay != nil && d.Margin == nil }) {
-			fmt.Fprintln(w, "note:    a verdict is unknown unless the archive and the replay each have at least two runs (--runs 2)")
-		}
+		fmt.Fprintln(w, "verdict:", s.Replay.Sentence())
 	}
 	if s.Pairs > 0 {
 		fmt.Fprintf(w, "network: %d/%d pairs within tolerance\n", s.PairsWithinTolerance, s.Pairs)
@@ -138,6 +140,7 @@ func (s summary) print(out io.Writer, records []results.Record) error {
 	if more := len(s.Warnings) - runner.MaxWarnings; more > 0 {
 		fmt.Fprintf(w, "warning: %d more are in warnings.csv\n", more)
 	}
+	s.Contents.print(w)
 	fmt.Fprintf(w, "results: %s\nreport:  %s\narchive: %s\n", s.Directory, s.Report, cmp.Or(s.Archive, "none"))
 	return w.Flush()
 }

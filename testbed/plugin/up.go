@@ -20,7 +20,6 @@ import (
 	"github.com/planetmesh/planetmesh/testbed/plugin/backend/local"
 	"github.com/planetmesh/planetmesh/testbed/plugin/kubectl"
 	"github.com/planetmesh/planetmesh/testbed/plugin/live"
-	"github.com/planetmesh/planetmesh/testbed/plugin/manifest"
 	"github.com/planetmesh/planetmesh/testbed/plugin/runner"
 )
 
@@ -132,7 +131,7 @@ func up(cmd *cobra.Command, file string, f runFlags) (err error) {
 			}
 		}()
 	}
-	return prepare(cmd, openLocal, file, &f, func(r *runner.Runner, _ manifest.Checked) error {
+	return prepare(cmd, openLocal, file, &f, func(r *runner.Runner, _ *publisher) error {
 		name, program := r.Experiment.Name, kubectl.PluginName()
 		r.Live, err = live.Listen(local.Caller(), name, live.UpID, down)
 		if errors.Is(err, syscall.EADDRINUSE) {

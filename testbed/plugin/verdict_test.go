@@ -80,6 +80,9 @@ func TestEachFaultInvalidatesARun(t *testing.T) {
 		}},
 		{"disturbance", "app-0/app waited for a CPU for 80 %", "", func(c *fakeCluster) { c.streamed = journal(`"cpuWait": 4000000000, "period": 5000000000`) }},
 		{"disturbance", "app-0 stood still", "", func(c *fakeCluster) { c.stall = 8 * time.Second }},
+		{"disturbance", "app-0/app stood still", "", func(c *fakeCluster) { c.streamed = journal(`"stalled": 6000000000`) }},
+		{"data", "buffer are lost", "", func(c *fakeCluster) { c.streamed = journal(`"unflushed": true`) }},
+		{"data", "has no finite number", "", func(c *fakeCluster) { c.metrics += "latency_ms,NaN\n" }},
 		{"throttling", "throttled in 9 periods", "", func(c *fakeCluster) { c.streamed = journal(`"throttled": 9`) }},
 		{"exit", "OOM kill", "", func(c *fakeCluster) { c.streamed = journal(`"oomKills": 1`) }},
 		{"exit", "exited with code 2", "", func(c *fakeCluster) { c.streamed = journal(`"exit": 2`) }},
@@ -197,7 +200,7 @@ func TestInvalidRunIsRepeatedAndStaysOutOfTheSummary(t *testing.T) {
 		if s.Runs != 1 || s.RejectedRuns != 1 || s.Results[0].Max != 100 {
 			t.Errorf("got %+v", s)
 		}
-		mustRun(t, c, s.Archive+" --tolerance 0")
+		mustRun(t, c, s.Archive+" --tolerance 0 --runs 2")
 	})
 }
 
@@ -216,7 +219,7 @@ func TestEventsAreRecordedAndReplayed(t *testing.T) {
 		for _, want := range []string{"3,1,4,2,partition,c\n", "3,1,8,1,pause,app-0\n", "3,1,9,0,start,app-0\n", ",barrier,loaded\n", ",0.1,kill,app-"} {
 			mustHave(t, "test-results/events.csv", want)
 		}
-		mustRun(t, c, s.Archive)
+		mustExit(t.Context(), t, c, 3, "run "+s.Archive, "undecided")
 		original, err := os.ReadFile("test-results/events.csv")
 		must(t, err)
 		_, timed, _ := strings.Cut(string(original), "loaded\n")
@@ -255,6 +258,10 @@ func TestDurationIsTheLengthOfARunWhateverItsJobsDo(t *testing.T) {
 			c := latest(t, "  duration: 20s\n")
 			c.length = length
 			c.samples = func(time.Time) string { return fmt.Sprintf("ok,1,%d\n", c.planet().Spec.StartTime.Unix()+2) }
+			if length == time.Hour {
+				mustExit(t.Context(), t, c, 3, "run test.yaml --set pods=2", "pod app-0 did not finish within spec.duration")
+				latest(t, "  duration: 20s\n  accept: [data]\n")
+			}
 			mustRun(t, c, "test.yaml --set pods=2")
 			mustHave(t, "test-results/run-statistics.csv", "2,1,ok,rate,0.1\n")
 		})
@@ -274,7 +281,7 @@ func TestClusterGetsTheFilesTCPSettingsAndAReplayComparesThem(t *testing.T) {
 		mustHave(t, "test-results/runs/001-001/manifests.json", `"value": "4096 16384 2097152"`)
 		c.streamed = journal(`"tcp": {"tcp_congestion_control": "cubic", "tcp_wmem": "4096 16384 2097152"}`)
 		const want = "TCP has other settings than in the archive: tcp_congestion_control is cubic, and was bbr"
-		if s = mustRun(t, c, s.Archive); len(s.Replay.OtherTCP) != 1 || len(s.Cautions) != 1 || s.Cautions[0] != want {
+		if s = mustRun(t, c, s.Archive+" --runs 2"); len(s.Replay.OtherTCP) != 1 || len(s.Cautions) != 1 || s.Cautions[0] != want {
 			t.Errorf("got %+v and %+v", s, s.Replay)
 		}
 		mustHave(t, "test-replay/report.html", want)

@@ -84,18 +84,6 @@ func TestLimitNamesTheLargestParts(t *testing.T) {
 	}
 }
 
-func TestSecretsAreFoundByNameAndByContent(t *testing.T) {
-	dir := t.TempDir()
-	for name, text := range map[string]string{".env": "A=1", "deploy": "-----BEGIN OPENSSH PRIVATE KEY-----", "node.py": "key = 1"} {
-		must(t, os.WriteFile(dir+"/"+name, []byte(text), 0o644))
-	}
-	index, err := ReadIndex(snapshot(t, dir), 1<<20)
-	must(t, err)
-	if got := index.Secrets(); !slices.Equal(got, []string{".env", "deploy"}) {
-		t.Errorf("got %v", got)
-	}
-}
-
 func TestTokensAreSecretsAndOrdinaryCodeIsNot(t *testing.T) {
 	random := strings.Repeat("a1B2", 6)
 	for _, c := range []struct {
@@ -103,6 +91,12 @@ func TestTokensAreSecretsAndOrdinaryCodeIsNot(t *testing.T) {
 		want       bool
 	}{
 		{"conf/secrets.yaml", "", true},
+		{".env", "A=1", true},
+		{"deploy", "-----BEGIN OPENSSH PRIVATE KEY-----", true},
+		{"local.yaml", "db: postgres://study:hunter2@db/study", true},
+		{"db.py", `connect(PASSWORD = "hunter2")`, true},
+		{"db.sh", "psql postgres://study:$PASSWORD@db http://db:80/@a", false},
+		{"db.py", "password = os.environ['P']\nself.password = password\n", false},
 		{"kaggle.json", "", true},
 		{"config.py", `OPENAI_API_KEY="sk-proj-` + random + `"`, true},
 		{"run.sh", "curl -H 'Authorization: Bearer ghp_" + random + "'", true},
@@ -111,7 +105,7 @@ func TestTokensAreSecretsAndOrdinaryCodeIsNot(t *testing.T) {
 		{"node.py", `key = os.environ["OPENAI_API_KEY"]; token = next_token_of_the_ring`, false},
 		{"jobs.txt", "task-" + random, false},
 	} {
-		if got := looksSecret(c.name, []byte(c.text)); got != c.want {
+		if got := LooksSecret(c.name, []byte(c.text)); got != c.want {
 			t.Errorf("%s with %q: got %t", c.name, c.text, got)
 		}
 	}

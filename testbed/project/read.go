@@ -17,7 +17,6 @@ type Index map[string]File
 type File struct {
 	Link       string // the target, if the entry is a symbolic link
 	Executable bool
-	Secret     bool // the name or the content suggests a secret
 }
 
 // ReadIndex describes a snapshot of at most maxSize bytes.
@@ -30,7 +29,6 @@ func read(snapshot io.Reader, maxSize int64, use func(h *tar.Header, f File, con
 	index := Index{}
 	bytesLeft := maxSize
 	r := tar.NewReader(bufio.NewReaderSize(snapshot, bufferSize))
-	content := bufio.NewReaderSize(nil, bufferSize)
 	for {
 		h, err := r.Next()
 		if errors.Is(err, io.EOF) {
@@ -48,28 +46,26 @@ func read(snapshot io.Reader, maxSize int64, use func(h *tar.Header, f File, con
 		if isDuplicate || !isBelowRoot {
 			return nil, fmt.Errorf("the snapshot has %.100q twice, or that is no relative path", h.Name)
 		}
-		content.Reset(r)
-		f, err := describe(h, content)
+		f, err := describe(h)
 		if err != nil {
 			return nil, err
 		}
 		index[h.Name] = f
-		if err := use(h, f, content); err != nil {
+		if err := use(h, f, r); err != nil {
 			return nil, err
 		}
 	}
 }
 
-// describe returns the File for an entry, without consuming its content. It refuses types that a snapshot must not have.
-func describe(h *tar.Header, content *bufio.Reader) (File, error) {
+// describe returns the File for an entry. It refuses types that a snapshot must not have.
+func describe(h *tar.Header) (File, error) {
 	switch h.Typeflag {
 	case tar.TypeDir:
 		return File{}, nil
 	case tar.TypeSymlink:
 		return File{Link: h.Linkname}, nil
 	case tar.TypeReg:
-		head, _ := content.Peek(secretWindow) // the next read reports an error
-		return File{Executable: h.Mode&0o100 != 0, Secret: looksSecret(h.Name, head)}, nil
+		return File{Executable: h.Mode&0o100 != 0}, nil
 	}
 	return File{}, fmt.Errorf("%.100q in the snapshot is no file, directory or symbolic link", h.Name)
 }

@@ -2,17 +2,17 @@ package project
 
 import (
 	"bytes"
-	"maps"
 	"path"
+	"regexp"
 	"slices"
 	"strings"
 )
 
-// The archive of an experiment includes the snapshot, so the user is warned of files that may hold credentials.
+// The archive of an experiment includes the snapshot, so the user must decide on files that may hold credentials.
 // A file looks like a secret if it has a typical name such as .env, a typical text such as "PRIVATE KEY-----", or a word
 // that looks like an access token.
 
-// secretWindow is how much of each file is searched for secrets.
+// secretWindow is how much of a binary file is searched. A program has the texts below for its parsers.
 const secretWindow = 16 << 10
 
 var (
@@ -30,21 +30,62 @@ var (
 	secretWords = []string{"key", "token", "secret", "password"}
 )
 
-// looksSecret reports whether the path of a file, or head, the beginning of its content, suggests a secret.
-func looksSecret(name string, head []byte) bool {
+// IsLibrary reports whether a path belongs to an installed library.
+func IsLibrary(name string) bool {
+	return strings.Contains(name, "site-packages/") || strings.Contains(name, "node_modules/")
+}
+
+// LooksSecret reports whether the path of a file, or its content, suggests a secret.
+func LooksSecret(name string, content []byte) bool {
 	// Installed libraries are left out, because their tests and parsers contain keys that are not secret.
-	if strings.Contains(name, "site-packages/") || strings.Contains(name, "node_modules/") {
+	if IsLibrary(name) {
 		return false
 	}
 	hasName := slices.ContainsFunc(secretNames, func(pattern string) bool {
 		matches, _ := path.Match(pattern, path.Base(name)) // the patterns are valid
 		return matches
 	})
-	if hasName || slices.ContainsFunc(secretTexts, func(text string) bool { return bytes.Contains(head, []byte(text)) }) {
+	isText := bytes.IndexByte(content, 0) < 0
+	if !isText {
+		content = content[:min(len(content), secretWindow)]
+	}
+	if hasName || slices.ContainsFunc(secretTexts, func(text string) bool { return bytes.Contains(content, []byte(text)) }) {
 		return true
 	}
-	isText := bytes.IndexByte(head, 0) < 0
-	return isText && hasToken(head)
+	return isText && (hasToken(content) || hasPassword(content))
+}
+
+var (
+	// A password in a URL (RFC 3986, section 3.2.1), and a literal that is assigned to a name such as db_password.
+	// Both match from the text that hasPassword has found.
+	urlPassword      = regexp.MustCompile(`^://[^\s/:@]*:[^\s/@${<%*][^\s/@]*@`)
+	assignedPassword = regexp.MustCompile(`^passw(or)?d["']?[ \t]*[:=][ \t]*("[^"\s${<%*]{4,}"|'[^'\s${<%*]{4,}'|[\w!#+@-]{5,}\r?(\n|$))`)
+	secretVariable   = regexp.MustCompile(`(?i)(^|_)(pass|passwd|pwd|token|secret|credentials?|(api|access|private|secret)_?key)$|password$`)
+)
+
+func hasPassword(text []byte) bool {
+	text = bytes.ToLower(text)
+	for begin, pattern := range map[string]*regexp.Regexp{"://": urlPassword, "passw": assignedPassword} {
+		for rest := text; ; rest = rest[1:] {
+			i := bytes.Index(rest, []byte(begin))
+			if i < 0 {
+				break
+			}
+			rest = rest[i:]
+			match := pattern.Find(rest[:min(len(rest), 512)])
+			passesVariable := begin == "passw" && bytes.Count(match, []byte("passw")) > 1 && !bytes.ContainsAny(match, `"'`)
+			if match != nil && !passesVariable {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// IsSecretVariable reports whether an environment variable is likely to hold a secret.
+func IsSecretVariable(name, value string) bool {
+	isLiteral := len(value) >= 4 && !strings.HasPrefix(value, "$(") && !strings.HasPrefix(value, "/")
+	return isLiteral && secretVariable.MatchString(name) || LooksSecret("", []byte(name+"="+value))
 }
 
 // shortestToken is the least length of a token.
@@ -60,7 +101,7 @@ var inToken = func() (table [256]bool) {
 
 // hasToken reports whether text has a word that isToken accepts. A word is a run of the characters in inToken.
 //
-// The search delays the first run of an experiment, so it must be fast. It therefore tests only every 16th byte
+// The search covers all logs, so it must be fast. It therefore tests only every 16th byte
 // (shortestToken), which hits every word that is long enough. It then finds the two ends of the word around that byte.
 func hasToken(text []byte) bool {
 	for at := shortestToken - 1; at < len(text); at += shortestToken {
@@ -102,9 +143,4 @@ func isToken(before, word []byte) bool {
 		endOfName := name[max(0, len(name)-len(suffix)):]
 		return bytes.EqualFold(endOfName, []byte(suffix))
 	})
-}
-
-// Secrets lists the files that look like secrets.
-func (x Index) Secrets() []string {
-	return slices.DeleteFunc(slices.Sorted(maps.Keys(x)), func(name string) bool { return !x[name].Secret })
 }

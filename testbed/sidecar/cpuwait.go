@@ -3,7 +3,6 @@ package sidecar
 import (
 	"fmt"
 	"os"
-	"strconv"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -51,23 +50,8 @@ func (m *waitMeter) sample(threads map[string]threadTimes) {
 // A process that ends during the scan is left out.
 func (s *supervisor) readThreads() map[string]threadTimes {
 	threads := map[string]threadTimes{}
-	self := os.Getpid()
-	for _, process := range listDirectory("/proc") {
-		if process[0] > '9' { // only the names of processes begin with a digit
-			continue
-		}
-		pid, _ := strconv.Atoi(process)
-		group, err := unix.Getpgid(pid)
-		if err != nil || pid == self {
-			continue
-		}
-		// If the supervisor is process 1, the container has its own PID namespace, and all processes count.
-		// Otherwise containers share the namespace, and only the program's process group counts.
-		inProgramGroup := s.pid != 0 && group == s.pid
-		if self != 1 && !inProgramGroup {
-			continue
-		}
-		tasks := "/proc/" + process + "/task/"
+	for _, p := range s.processes() {
+		tasks := p.path("task/")
 		for _, id := range listDirectory(tasks) {
 			if times, ok := readSchedstat(tasks + id); ok {
 				threads[id] = times

@@ -13,7 +13,7 @@ const Protocol = "2"
 
 // Revision is the value of the key "revision" in planet-info. It counts additions to the Protocol, which older runners
 // ignore. A runner refuses a planet-agent with a lower revision.
-const Revision = 2
+const Revision = 3
 
 // RunDir is the volume that the containers of a pod share with the sidecar.
 const (
@@ -88,8 +88,10 @@ type Entry struct {
 	CPUWait   time.Duration     `json:"cpuWait,omitempty"`   // how long the program waited for a CPU, in the Period before Time
 	CPUTime   time.Duration     `json:"cpuTime,omitempty"`   // how long the program ran in the Period
 	Period    time.Duration     `json:"period,omitempty"`
-	TCP       map[string]string `json:"tcp,omitempty"`     // sysctls of the pod
-	Problem   string            `json:"problem,omitempty"` // why something is not recorded
+	TCP       map[string]string `json:"tcp,omitempty"`       // sysctls of the pod
+	Problem   string            `json:"problem,omitempty"`   // why something is not recorded
+	Stalled   time.Duration     `json:"stalled,omitempty"`   // how long the container stood still before Time, without an order
+	Unflushed bool              `json:"unflushed,omitempty"` // a signal has ended a process that may have had samples in its buffer
 	Awake     *Awake            `json:"awake,omitempty"`
 }
 

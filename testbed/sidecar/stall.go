@@ -2,6 +2,7 @@ package sidecar
 
 import (
 	"context"
+	"slices"
 	"time"
 )
 
@@ -35,5 +36,21 @@ func (v volumes) watchForStalls(ctx context.Context, after func(time.Duration) <
 			return v.journal(Entry{Time: now, Awake: &Awake{Since: since, ToEnd: c.Stop}})
 		}
 		last = now
+	}
+}
+
+// noteStall journals the time since its last call, if the supervisor has stood still, as in a frozen container.
+func (s *supervisor) noteStall() {
+	now := time.Now()
+	if gap := now.Sub(s.awakeAt); !s.awakeAt.IsZero() && gap > interval+maxGap {
+		s.note(Entry{Stalled: gap - interval})
+	}
+	s.awakeAt = now
+}
+
+// noteStoppedProcess journals the last second as a stall, if a process of the program is stopped without an order.
+func (s *supervisor) noteStoppedProcess() {
+	if !s.paused && slices.ContainsFunc(s.processes(), process.stopped) {
+		s.note(Entry{Stalled: time.Second})
 	}
 }

@@ -8,6 +8,9 @@ import (
 	"os"
 	"os/exec"
 	"os/signal"
+	"slices"
+	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -41,10 +44,15 @@ type supervisor struct {
 	programStopping bool // the program has got a signal that ends it, so failures of its background processes are expected
 	warned          bool // the journal already has an entry about a background process that has failed
 	signals         chan os.Signal
-	pid             int       // the PID and process group of the program; 0: the program is down
-	counters        counters  // the cgroup's totals at the last call of journalCounters
-	cpu             waitMeter // how long the program waits for a CPU
-	countedAt       time.Time // when journalCounters last ran
+	pid             int         // the PID and process group of the program; 0: the program is down
+	counters        counters    // the cgroup's totals at the last call of journalCounters
+	cpu             waitMeter   // how long the program waits for a CPU
+	countedAt       time.Time   // when journalCounters last ran
+	paused          bool        // an order has stopped the program's processes
+	awakeAt         time.Time   // when the supervisor last looked for a stall
+	flushes         atomic.Bool // MetricsFile has last grown by less than a buffer
+	growing         sync.Mutex  // guards lastSize
+	lastSize        int64       // of MetricsFile
 }
 
 func newSupervise(v volumes) *cobra.Command {
@@ -94,18 +102,28 @@ func (s *supervisor) main() (code int, err error) {
 	if _, ok := readSchedstat("/proc/self"); !ok {
 		s.note(Entry{Problem: "its waiting time for a CPU is unknown, because it cannot read /proc/self/schedstat"})
 	}
+	started, err := s.markStart()
+	if err != nil {
+		return 0, err
+	}
+	s.lastSize = s.samplesSize()
+	go s.watchWrites()
 	s.countedAt = time.Now()
 	code, stopped, err := s.supervise()
 	err = errors.Join(err, flush())
 	s.journalCounters()
+	exited := time.Now()
 	if stopped || s.finishes { // the program is not expected to run again, so its outputs are final
+		if err := s.collectWritten(started); err != nil {
+			s.note(Entry{Problem: "its working directory is not collected: " + err.Error()})
+		}
 		s.shareOutputs()
 	}
 	if err != nil {
 		s.note(Entry{Problem: err.Error()})
 	}
 	if !stopped {
-		s.note(Entry{Exit: &code})
+		s.note(Entry{Time: exited, Exit: &code})
 		return code, err
 	}
 	s.note(Entry{Stopped: &code})
@@ -125,6 +143,7 @@ func (s *supervisor) supervise() (code int, stopped bool, err error) {
 	begun := false // the first start has been made or skipped
 	for {
 		c, hasControl := s.control()
+		s.noteStall()
 		if c.Stop {
 			return s.terminate(), true, nil
 		}
@@ -144,6 +163,7 @@ func (s *supervisor) supervise() (code int, stopped bool, err error) {
 				s.ordersApplied++
 				s.note(Entry{Order: s.ordersApplied})
 				err = s.apply(order.Action)
+				s.awakeAt = time.Time{} // a restart takes its time
 			}
 		}
 		if err != nil {
@@ -153,6 +173,7 @@ func (s *supervisor) supervise() (code int, stopped bool, err error) {
 			return 0, false, nil
 		}
 		if time.Since(s.countedAt) >= time.Second {
+			s.noteStoppedProcess()
 			s.journalCounters()
 		} else if s.cpu.active { // sample more often, because the times of a thread are lost when the thread ends
 			s.cpu.sample(s.readThreads())
@@ -186,6 +207,7 @@ func (s *supervisor) ordersDone() (done int) {
 
 // apply carries out the action of an order.
 func (s *supervisor) apply(action Action) error {
+	s.paused = action == Pause
 	switch action {
 	case Kill:
 		s.kill()
@@ -286,6 +308,7 @@ func (s *supervisor) reap() (code int, programExited bool) {
 		case pid == s.hookPID:
 			s.hookPID = 0
 		case pid == s.pid:
+			s.drain()
 			s.signalAll(unix.SIGKILL) // as the kernel does when process 1 exits
 			s.pid = 0
 			return exitCode(status), true
@@ -309,8 +332,7 @@ func exitCode(status unix.WaitStatus) int {
 // An end by SIGTERM or SIGKILL does not count as a failure. The supervisor's own SIGKILL may take effect only after the
 // next start of the program, and journalCounters already reports the OOM kills.
 func (s *supervisor) noteOrphan(code int) {
-	killed := code == 128+int(unix.SIGTERM) || code == 128+int(unix.SIGKILL)
-	if code == 0 || killed || s.programStopping || s.warned {
+	if code == 0 || diedOfSignal(code) || s.programStopping || s.warned {
 		return
 	}
 	s.warned = true
@@ -346,14 +368,19 @@ func (s *supervisor) terminate() int {
 	}
 	began := time.Now()
 	hookSleep := time.Duration(s.preStop.Sleep.Seconds) * time.Second
-	sentTerm := false
+	sentTerm, writes := false, false
 	for !s.killDue() {
 		hookIsOver := s.hookPID == 0 && time.Since(began) >= hookSleep
 		if hookIsOver && !sentTerm {
 			sentTerm = true
+			s.interruptWriters()
+			writes = slices.Contains(s.writers(), process(s.pid))
 			s.forward(unix.SIGTERM)
 		}
 		if code, ended := s.wait(interval); ended {
+			if writes && diedOfSignal(code) {
+				s.noteLoss()
+			}
 			return code
 		}
 		if time.Since(began) >= s.grace {
@@ -376,6 +403,9 @@ func (s *supervisor) killDue() bool {
 
 // kill sends SIGKILL until the program is down, and returns its exit code.
 func (s *supervisor) kill() (code int) {
+	if len(s.writers()) > 0 {
+		s.noteLoss()
+	}
 	for s.pid != 0 {
 		s.signalAll(unix.SIGKILL)
 		_ = unix.Kill(s.pid, unix.SIGKILL) // the program may have left its process group

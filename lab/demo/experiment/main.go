@@ -17,7 +17,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 	"syscall"
 
@@ -79,7 +78,7 @@ func run(ctx context.Context, out io.Writer) error {
 	if *debugs {
 		return u.debug(ctx)
 	}
-	first, err := u.run(ctx, "experiments/blocks.yaml", "--runs", "2", "--set", "nodes=4")
+	first, err := u.run(ctx, "experiments/blocks.yaml", "--runs", "3", "--set", "nodes=4")
 	if err != nil {
 		return err
 	}
@@ -88,9 +87,12 @@ func run(ctx context.Context, out io.Writer) error {
 		return err
 	}
 	fmt.Fprintf(out, "%s has %d bytes\n", first.Report, info.Size())
-	second, err := u.run(ctx, first.Archive, "--tolerance", strconv.Itoa(tolerance))
+	second, err := u.run(ctx, first.Archive)
 	if err != nil {
 		return err
+	}
+	if second.Replay.DeviationPercent > tolerance {
+		return fmt.Errorf("the means of the replay differ by %.1f %%, more than %d %%", second.Replay.DeviationPercent, tolerance)
 	}
 	if err := u.project(ctx); err != nil {
 		return err
@@ -99,7 +101,7 @@ func run(ctx context.Context, out io.Writer) error {
 	valid := runs - first.InvalidRuns - second.InvalidRuns
 	fmt.Fprintf(out, "\n%d invalid attempts were rejected and repeated\n", first.RejectedRuns+second.RejectedRuns)
 	result := fmt.Sprintf("demo-experiment: runs valid %d/%d, replay within %.1f %%,", valid, runs, second.Replay.DeviationPercent)
-	return errors.Join(harness.Conclude(out, result, u.leftovers()), harness.Expect(fmt.Sprint(valid, " valid runs"), "4 valid runs"))
+	return errors.Join(harness.Conclude(out, result, u.leftovers()), harness.Expect(fmt.Sprint(valid, " valid runs"), "6 valid runs"))
 }
 
 func (u user) install() error {

@@ -60,7 +60,7 @@ func (u user) project(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	replay, err := reviewer.run(ctx, "own.tar.gz", "--tolerance", "0")
+	replay, err := reviewer.run(ctx, "own.tar.gz", "--tolerance", "0", "--runs", "2")
 	if err != nil {
 		return err
 	}

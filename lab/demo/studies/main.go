@@ -149,6 +149,8 @@ func (l lab) runFile(ctx context.Context, file, out string, progress io.Writer, 
 	}
 	if *local {
 		flags = append(flags, "--backend", "local")
+	} else {
+		flags = append(flags, "--backend", "cluster")
 	}
 	args := []string{"-c", `echo $$ >planet.pid; exec "$0" "$@"`, path, "run", file, "--out", out}
 	cmd := exec.CommandContext(ctx, "sh", append(args, flags...)...)

@@ -5,9 +5,9 @@ import (
 	_ "embed"
 	"errors"
 	"fmt"
-	"io"
 	"os"
 	"path/filepath"
+	"strings"
 
 	"github.com/planetmesh/planetmesh/lab/demo/harness"
 	"github.com/planetmesh/planetmesh/testbed/plugin/results"
@@ -47,8 +47,10 @@ func (l lab) project(ctx context.Context, name string) error {
 }
 
 func (l lab) runProject(ctx context.Context, file, out string) error {
-	runs, code, err := l.runFile(ctx, file, out, io.Discard, "--image", "tools=root")
-	if err != nil || code != 0 {
+	var printed strings.Builder
+	runs, code, err := l.runFile(ctx, file, out, &printed, "--image", "tools=root")
+	undecided := strings.Contains(printed.String(), "verdict: undecided") // as any replay with one run on each side is
+	if err != nil || code != 0 && !undecided {
 		return errors.Join(err, errors.New("no valid run"))
 	}
 	r := runs[len(runs)-1] // the rejected runs come first

@@ -62,7 +62,7 @@ func (l *lab) experiment(ctx context.Context, examples string, r *result) error 
 	if err := errors.Join(errs[0], errs[1], watch.Kill()); err != nil {
 		return err
 	}
-	runs[2], errs[2] = l.runPlanet(ctx, alice, "blocks-results/blocks.tar.gz")
+	runs[2], errs[2] = l.runPlanet(ctx, alice, "blocks-results/blocks.tar.gz --backend cluster --tolerance 30")
 	switch {
 	case errs[2] != nil:
 		return errs[2]

@@ -2,6 +2,7 @@ package results
 
 import (
 	"errors"
+	"fmt"
 	"io/fs"
 	"maps"
 	"math"
@@ -11,6 +12,7 @@ import (
 
 	"gonum.org/v1/gonum/stat"
 
+	"github.com/planetmesh/planetmesh/testbed/plugin/manifest"
 	"github.com/planetmesh/planetmesh/testbed/sidecar"
 )
 
@@ -117,6 +119,7 @@ func (d *Directory) analyse(dir string, r *Record, each func(*Pod, sample)) (map
 	if err := d.readSamples(dir, a); err != nil {
 		return nil, err
 	}
+	r.sortWarnings()
 	// The time that each Stopwatch has measured becomes a sample, and is treated like a scraped sample.
 	const scraped = true
 	a.stopwatches.finish(r, func(pod int, s sample) { a.add(pod, s, scraped) })
@@ -171,7 +174,16 @@ func (d *Directory) readSamples(dir string, a *analysis) error {
 				return err
 			}
 			for _, message := range skipped {
-				r.warn("", "pod %s: %s (skipped)", pod.Name, strings.Replace(message, sidecar.MetricsFile, path.Base(name), 1))
+				message = fmt.Sprintf("pod %s: %s (skipped)", pod.Name, strings.Replace(message, sidecar.MetricsFile, path.Base(name), 1))
+				// Only a new run gets a finding. A stored run keeps the verdict with which it was counted.
+				var criterion manifest.Criterion
+				if dir == unfinishedDir {
+					r.AddFinding(manifest.Data, "%s", message)
+				}
+				if slices.Contains(r.Findings, Finding{manifest.Data, message}) {
+					criterion = manifest.Data
+				}
+				r.warn(criterion, "%s", message)
 			}
 		}
 	}

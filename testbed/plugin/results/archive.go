@@ -21,6 +21,7 @@ import (
 	"github.com/planetmesh/planetmesh/planet"
 	"github.com/planetmesh/planetmesh/testbed/plugin/kubectl"
 	"github.com/planetmesh/planetmesh/testbed/plugin/manifest"
+	"github.com/planetmesh/planetmesh/testbed/project"
 )
 
 // format is the version of the archive's layout.
@@ -34,8 +35,13 @@ type index struct {
 	Parameters []manifest.Parameter `json:"parameters"`
 }
 
+func archiveFile(e *manifest.Experiment) string { return e.Name + ".tar.gz" }
+
 // WriteArchive packs the experiment, its runs and the reports into NAME.tar.gz, and returns that file's path.
-func (d *Directory) WriteArchive(e *manifest.Experiment, reports []string) (string, error) {
+// prepare gets the names of those files, and returns the edit that each file passes. approve is called after the last file.
+// If one of them fails, no archive remains, because an earlier archive may have what the author has excluded since.
+func (d *Directory) WriteArchive(e *manifest.Experiment, reports []string, prepare func(names []string) (project.Edit, error),
+	approve func() error) (string, error) {
 	if err := d.writeJSON(indexFile, index{format, e.Runs, e.Parameters}); err != nil {
 		return "", err
 	}
@@ -51,20 +57,27 @@ func (d *Directory) WriteArchive(e *manifest.Experiment, reports []string) (stri
 			return "", err
 		}
 	}
-	return filepath.Join(d.Path, e.Name+".tar.gz"), d.replace(e.Name+".tar.gz", func(out io.Writer) error {
-		compressor := gzip.NewWriter(out)
-		w := tar.NewWriter(compressor)
-		for _, name := range names {
-			if err := d.pack(w, e.Name, name); err != nil {
-				return err
+	edit, err := prepare(names)
+	if err == nil {
+		err = d.replace(archiveFile(e), func(out io.Writer) error {
+			compressor := gzip.NewWriter(out)
+			w := tar.NewWriter(compressor)
+			for _, name := range names {
+				if err := d.pack(w, e.Name, name, edit); err != nil {
+					return err
+				}
 			}
-		}
-		return cmp.Or(w.Close(), compressor.Close())
-	})
+			return cmp.Or(approve(), w.Close(), compressor.Close())
+		})
+	}
+	if err != nil {
+		return "", cmp.Or(d.root.RemoveAll(temporaryFile), d.root.RemoveAll(archiveFile(e)), err)
+	}
+	return filepath.Join(d.Path, archiveFile(e)), nil
 }
 
 // pack adds a file of the directory to a tar archive, below the top directory top.
-func (d *Directory) pack(w *tar.Writer, top, name string) error {
+func (d *Directory) pack(w *tar.Writer, top, name string, edit project.Edit) error {
 	f, err := d.root.Open(name)
 	if err != nil {
 		return err
@@ -74,11 +87,7 @@ func (d *Directory) pack(w *tar.Writer, top, name string) error {
 	if err != nil {
 		return err
 	}
-	if err := w.WriteHeader(&tar.Header{Name: top + "/" + name, Size: info.Size(), Mode: 0o644, ModTime: info.ModTime()}); err != nil {
-		return err
-	}
-	_, err = io.Copy(w, f)
-	return err
+	return edit.Write(w, top+"/", tar.Header{Name: name, Size: info.Size(), Mode: 0o644, ModTime: info.ModTime()}, f)
 }
 
 // FileOf finds a file that an experiment in an unpacked archive refers to. The paths in such an experiment file are valid
@@ -112,8 +121,12 @@ const (
 
 // ReadArchive reads what a replay needs. It writes nothing to disk, and follows no path that the archive names.
 // An archive may come from another person, so ReadArchive also limits all sizes, and validates the records.
-func ReadArchive(name string, content io.Reader) (*Archive, error) {
+// Each file passes through adapt, which can replace the author's paths.
+func ReadArchive(name string, content io.Reader, adapt func([]byte) []byte) (*Archive, error) {
 	files, err := readNeeded(content)
+	for file, text := range files {
+		files[file] = adapt(text)
+	}
 	if err == nil && files[indexFile] == nil {
 		err = errors.New("it has no " + indexFile)
 	}
@@ -238,11 +251,11 @@ func (a *Archive) load(in index, files map[string][]byte) error {
 	return nil
 }
 
-// Original returns the archived run that a run of the replay repeats. That is the run with the same combination and
+// Original returns the archived run that a run of the replay repeats. That is the run with the same parameters and
 // repetition, or else the first run of the combination. The result is the zero Record if the combination has no run that counts.
-func (a *Archive) Original(combination, repetition int) (original Record) {
+func (a *Archive) Original(parameters manifest.Values, repetition int) (original Record) {
 	for _, r := range a.Records {
-		if r.Combination == combination && (original.Combination == 0 || r.Repetition == repetition) {
+		if maps.Equal(r.Parameters, parameters) && (original.Combination == 0 || r.Repetition == repetition) {
 			original = r
 		}
 	}

@@ -1,10 +1,7 @@
 package results
 
 import (
-	"maps"
-	"math"
 	"regexp"
-	"slices"
 	"strconv"
 	"strings"
 
@@ -40,8 +37,8 @@ func (r *report) label(name string) string {
 var quantity = regexp.MustCompile(`^([0-9]{1,15}(?:\.[0-9]{1,9})?)([A-Za-z%]*)$`)
 
 // axis returns the axis for a parameter, and the position of each value on that axis. Distinct numbers with the same unit
-// are placed by their size, on a linear or a logarithmic scale. Other values are spaced evenly, in their order.
-// The ticks show the values as they are written, with their units.
+// are placed by their size, on a linear scale, which keeps a linear law straight.
+// Other values are spaced evenly, in their order. The ticks show the values as they are written, with their units.
 func (r *report) axis(p manifest.Parameter) (positions map[string]float64, a figure.Axis) {
 	positions = map[string]float64{}
 	units, numbers := map[string]bool{}, map[float64]bool{}
@@ -54,33 +51,12 @@ func (r *report) axis(p manifest.Parameter) (positions map[string]float64, a fig
 		}
 	}
 	numeric := len(numbers) == len(p.Values) && len(units) == 1
-	logarithmic := numeric && isGeometric(slices.Sorted(maps.Keys(numbers)))
 	a.Label = r.label(p.Name)
-	if logarithmic {
-		a.Label += ", logarithmic"
-	}
 	for i, v := range p.Values {
 		if !numeric {
 			positions[v] = float64(i + 1)
-		} else if logarithmic {
-			positions[v] = math.Log(positions[v])
 		}
 		a.Ticks = append(a.Ticks, plot.Tick{Value: positions[v], Label: v})
 	}
 	return positions, a
-}
-
-// isGeometric reports whether ascending values span a factor of four, and are spread more evenly on a logarithmic axis.
-func isGeometric(values []float64) bool {
-	if len(values) < 3 || values[0] <= 0 || values[len(values)-1] < 4*values[0] {
-		return false
-	}
-	unevenness := func(scale func(float64) float64) float64 {
-		var gaps []float64
-		for i, v := range values[1:] {
-			gaps = append(gaps, scale(v)-scale(values[i]))
-		}
-		return slices.Max(gaps) / slices.Min(gaps)
-	}
-	return unevenness(math.Log) < unevenness(func(v float64) float64 { return v })
 }

@@ -19,8 +19,7 @@ func (r *report) figures(metric string) map[string]figure.Figure {
 	all := map[string]figure.Figure{}
 	combinations := byCombination(r.Records)
 	if len(combinations) > 1 {
-		const confidence = true
-		all[metric+"-mean"] = r.chart(metric, confidence)
+		all[metric+"-mean"] = r.chart(metric)
 	}
 	cdfs := figure.Figure{Title: "CDF of " + metric, X: figure.Axis{Label: r.label(metric), Log: true},
 		Y: figure.Axis{Label: "Fraction of samples"}}
@@ -37,6 +36,9 @@ func (r *report) figures(metric string) map[string]figure.Figure {
 		cdfs.Lines = append(cdfs.Lines, l)
 		if len(l.XYs) > 0 {
 			all[metric+"-cdf"] = cdfs
+		}
+		if !slices.ContainsFunc(runs, func(run Record) bool { return run.Statistics[metric][Count] != 1 }) {
+			continue // a single sample has no percentiles over time
 		}
 		if values, rates := r.timeSeries(metric, runs[:min(len(runs), figure.Colours)]); len(values.Lines) > 0 {
 			name := fmt.Sprintf("%s-time-%03d", metric, i+1)
@@ -71,7 +73,7 @@ func (r *report) cdf(metric string, runs []Record) (l figure.Line) {
 // timeSeries returns two figures with lines for each run: the p50 and p99 of a metric over time, and the rate of its samples.
 // Both figures shade the warm-up, the events and the disturbed seconds.
 func (r *report) timeSeries(metric string, runs []Record) (values, rates figure.Figure) {
-	values = figure.Figure{X: figure.Axis{Label: "Time on the timeline (s)"}, Y: figure.Axis{Label: r.label(metric), Log: true}}
+	values = figure.Figure{X: figure.Axis{Label: "Time on the timeline (s)"}, Y: figure.Axis{Label: r.label(metric)}}
 	if r.warmUp > 0 {
 		// Samples can precede time 0 by about timeSlack, and the warm-up covers them too.
 		values.Spans = []figure.Span{{Name: "warm-up", From: -timeSlack, To: r.warmUp.Seconds()}}
@@ -150,20 +152,17 @@ func rateLine(series []interval, w window) (l figure.Line) {
 }
 
 // chart draws the mean of a metric over one parameter, with a line for each combination of the other parameters.
-// The error bars show the confidence interval if confidence is true and there is such an interval, and otherwise the range
-// of the runs. In a replay, the lines of the archive are dashed.
-func (r *report) chart(metric string, confidence bool) figure.Figure {
+// The error bars show the confidence intervals. In a comparison, the lines of the archive are dashed.
+func (r *report) chart(metric string) figure.Figure {
 	x := r.xParameter()
 	positions, across := r.axis(x)
-	bars := "range"
-	if confidence {
-		bars = "95 % CI"
-	}
-	f := figure.Figure{Title: r.experiment.Name + ": mean and " + bars + " of " + metric,
+	f := figure.Figure{Title: r.experiment.Name + ": mean and 95 % CI of " + metric,
 		X: across, Y: figure.Axis{Label: r.label(metric)}}
 	// add draws the lines for some runs, and ends the names of those lines with suffix.
 	add := func(records []Record, suffix string) {
-		summaries := slices.DeleteFunc(Summarise(records, Mean), func(s Summary) bool { return s.Metric != metric })
+		summaries := slices.DeleteFunc(Summarise(records, Mean), func(s Summary) bool {
+			return s.Metric != metric || !slices.Contains(x.Values, s.Parameters[x.Name])
+		})
 		lines := map[string]int{} // the index in f.Lines, by name
 		slices.SortStableFunc(summaries, func(a, b Summary) int {
 			return cmp.Compare(positions[a.Parameters[x.Name]], positions[b.Parameters[x.Name]])
@@ -177,8 +176,8 @@ func (r *report) chart(metric string, confidence bool) figure.Figure {
 				f.Lines = append(f.Lines, figure.Line{Name: name, Colour: len(lines) - 1, Dashed: suffix == "archive", Markers: true})
 			}
 			l := &f.Lines[lines[name]]
-			bar := struct{ Low, High float64 }{s.Mean - s.Min, s.Max - s.Mean}
-			if confidence && s.Margin != nil {
+			var bar struct{ Low, High float64 }
+			if s.Margin != nil {
 				bar.Low, bar.High = *s.Margin, *s.Margin
 			}
 			l.Add(positions[s.Parameters[x.Name]], s.Mean)

@@ -1,21 +1,43 @@
 package results
 
 import (
+	"fmt"
+	"maps"
 	"math"
 	"slices"
 
 	"github.com/planetmesh/planetmesh/testbed/plugin/manifest"
 )
 
-// Comparison compares a replay with its archive. Results vary between runs, so equal means are not expected.
-// A statistic differs only if the confidence interval of the difference between both sides does not include 0.
+// Outcome is the verdict of a comparison.
+type Outcome string
+
+// The outcomes.
+const (
+	Equivalent Outcome = "equivalent" // the difference is shown to be within the tolerance
+	Different  Outcome = "different"  // the difference is shown to be beyond the tolerance
+	Undecided  Outcome = "undecided"  // the runs are too few for either
+)
+
+// Comparison compares runs with those of an archive.
+//
+// Equivalence is shown by two one-sided Welch tests (TOST) at the level alpha. All rows must pass, so that level needs no
+// correction. A single row makes the results different, so that test has Bonferroni's correction.
 type Comparison struct {
+	Verdict          Outcome `json:"verdict"`
+	TolerancePercent float64 `json:"tolerancePercent"`
+	// MoreRuns estimates how many further runs of each combination would decide. If the archive's own runs vary too much
+	// for that, it needs MoreArchiveRuns too. Both are 0 if no number up to manifest.MaxRuns would do.
+	MoreRuns         int          `json:"moreRuns"`
+	MoreArchiveRuns  int          `json:"moreArchiveRuns"`
 	DeviationPercent float64      `json:"deviationPercent"` // the largest of Results
 	SamePlacement    bool         `json:"samePlacement"`    // each pod was at the same location
 	SameImages       bool         `json:"sameImages"`
 	OtherTCP         []string     `json:"otherTCP"`   // the settings that differ
 	Results          []Difference `json:"results"`    // the means
 	Statistics       []Difference `json:"statistics"` // P50, P99 and Rate, if the archive has them
+
+	runs int // the fewest runs of a combination
 }
 
 // All returns Results and Statistics.
@@ -27,47 +49,45 @@ type Difference struct {
 	Metric           string          `json:"metric"`
 	Statistic        Statistic       `json:"statistic"`
 	Archive          float64         `json:"archive"`
-	Replay           *float64        `json:"replay"`           // nil: the replay's pods did not write it
+	Replay           *float64        `json:"replay"`           // nil: the pods did not write it, which is Different
 	DeviationPercent float64         `json:"deviationPercent"` // of Archive; 100 if that is 0 or Replay is nil
-	// Margin is half the width of the confidence interval of Replay - Archive, by Welch's t. With Bonferroni's
-	// correction, all intervals of a Comparison together have a level of 95 %. It is nil if a side has a single run.
+	// Margin is half the width of the 90 % confidence interval of Replay - Archive. It is nil if both sides have a single run.
 	Margin  *float64 `json:"margin"`
-	Verdict string   `json:"verdict"` // "consistent" or "differs"; "missing" without Replay, and otherwise "unknown" without Margin
+	Verdict Outcome  `json:"verdict"`
 }
 
-// Exceeds reports whether the whole confidence interval of the difference is beyond a tolerance, in percent of Archive.
-// Without an interval, Exceeds reports whether the deviation is beyond the tolerance, or the replay lacks the metric.
-func (d Difference) Exceeds(tolerance float64) bool {
-	if d.Margin == nil {
-		return d.Replay == nil || d.DeviationPercent > tolerance
-	}
-	const rounding = 1e-9 // allows for floating-point errors, which would otherwise exceed a margin and a tolerance of 0
-	return math.Abs(*d.Replay-d.Archive)-*d.Margin > (tolerance/100+rounding)*math.Abs(d.Archive)
-}
-
-// Compare compares the runs of a replay with those of the archive: their placement, images and TCP settings, and the metrics
-// that the pods wrote. The timings depend on the cluster, so they count only if there are no other metrics.
-func (a *Archive) Compare(replay []Record) *Comparison {
-	c := &Comparison{SamePlacement: true, SameImages: true, OtherTCP: []string{}}
-	for _, r := range replay {
-		original := a.Original(r.Combination, r.Repetition)
-		c.SamePlacement = c.SamePlacement && slices.Equal(r.placement(), original.placement())
-		c.SameImages = c.SameImages && !r.UsesHost() && slices.Equal(r.Digests(), original.Digests())
-		c.OtherTCP = append(c.OtherTCP, r.otherTCP(original)...)
+// Compare compares runs with those of the archive that have the same parameters: their placement, images and TCP settings,
+// and the metrics that the pods wrote. The timings depend on the cluster, so they count only if there are no other metrics.
+// tolerance is in percent of the archive's values.
+func (a *Archive) Compare(runs []Record, tolerance float64) *Comparison {
+	c := &Comparison{TolerancePercent: tolerance, SamePlacement: true, SameImages: true, OtherTCP: []string{}}
+	for _, r := range runs {
+		if original := a.Original(r.Parameters, r.Repetition); original.Combination != 0 {
+			c.SamePlacement = c.SamePlacement && slices.Equal(r.placement(), original.placement())
+			c.SameImages = c.SameImages && !r.UsesHost() && slices.Equal(r.Digests(), original.Digests())
+			c.OtherTCP = append(c.OtherTCP, r.otherTCP(original)...)
+		}
 	}
 	slices.Sort(c.OtherTCP)
 	c.OtherTCP = slices.Compact(c.OtherTCP)
 	onlyTimings := isTiming(metricNames(a.Records)[0]) // the timings come last
-	replayed := Summarise(replay, Mean, P50, P99, Rate)
-	compared := slices.DeleteFunc(Summarise(a.Records, Mean, P50, P99, Rate),
-		func(s Summary) bool { return isTiming(s.Metric) && !onlyTimings })
+	measured := Summarise(runs, Mean, P50, P99, Rate)
+	compared := slices.DeleteFunc(Summarise(a.Records, Mean, P50, P99, Rate), func(s Summary) bool {
+		hasRun := slices.ContainsFunc(runs, func(r Record) bool { return maps.Equal(r.Parameters, s.Parameters) })
+		return !hasRun || s.repeatsMean || isTiming(s.Metric) && !onlyTimings
+	})
+	test := equivalenceTest{tolerance / 100, len(compared)}
+	var open [][2]Summary // the undecided rows
 	for _, archived := range compared {
 		d := Difference{
 			Parameters: archived.Parameters, Metric: archived.Metric, Statistic: archived.Statistic,
-			Archive: archived.Mean, DeviationPercent: 100, Verdict: "missing",
+			Archive: archived.Mean, DeviationPercent: 100, Verdict: Different,
 		}
-		if i := slices.IndexFunc(replayed, func(s Summary) bool { return s.key == archived.key }); i >= 0 {
-			d.judge(archived, replayed[i], alpha/float64(len(compared))) // Bonferroni's correction
+		if i := slices.IndexFunc(measured, func(s Summary) bool { return s.key == archived.key }); i >= 0 {
+			d.Replay, d.DeviationPercent = &measured[i].Mean, deviationPercent(archived.Mean, measured[i].Mean)
+			if d.Verdict, d.Margin = test.judge(archived, measured[i]); d.Verdict == Undecided {
+				open = append(open, [2]Summary{archived, measured[i]})
+			}
 		}
 		if d.Statistic == Mean {
 			c.Results = append(c.Results, d)
@@ -76,24 +96,133 @@ func (a *Archive) Compare(replay []Record) *Comparison {
 			c.Statistics = append(c.Statistics, d)
 		}
 	}
+	switch {
+	case slices.ContainsFunc(c.All(), func(d Difference) bool { return d.Verdict == Different }):
+		c.Verdict = Different
+	case len(open) > 0:
+		c.Verdict, c.runs = Undecided, open[0][1].Runs
+		c.MoreRuns, c.MoreArchiveRuns = test.runsToDecide(open)
+	case len(compared) == 0:
+		c.Verdict = Undecided
+	default:
+		c.Verdict = Equivalent
+	}
 	return c
 }
 
-// judge completes a Difference for which the replay has a result. level is the significance level of this comparison.
-func (d *Difference) judge(archived, replayed Summary, level float64) {
-	d.Replay = &replayed.Mean
-	if replayed.Mean == d.Archive {
-		d.DeviationPercent = 0
-	} else if d.Archive != 0 {
-		d.DeviationPercent = min(100*math.Abs(replayed.Mean/d.Archive-1), maxMetricValue)
+func deviationPercent(from, to float64) float64 {
+	switch from {
+	case to:
+		return 0
+	case 0:
+		return 100
 	}
-	d.Margin = welchMargin(archived, replayed, level)
+	return min(100*math.Abs(to/from-1), maxMetricValue)
+}
+
+// Sentence says what the verdict means, and what would decide an undecided comparison.
+func (c *Comparison) Sentence() string {
+	subject := fmt.Sprintf("the results are within %g %% of the archive's", c.TolerancePercent)
 	switch {
-	case d.Margin == nil:
-		d.Verdict = "unknown"
-	case d.Exceeds(0): // the interval does not include 0
-		d.Verdict = "differs"
-	default:
-		d.Verdict = "consistent"
+	case c.Verdict == Equivalent:
+		return "equivalent: " + subject
+	case c.Verdict == Different:
+		all := c.All()
+		d := all[slices.IndexFunc(all, func(d Difference) bool { return d.Verdict == Different })]
+		name := fmt.Sprintf("the %s of %s%s", d.Statistic, d.Metric, withParameters(d.Parameters))
+		if d.Replay == nil {
+			return "different: " + name + " is missing"
+		}
+		return fmt.Sprintf("different: %s differs from the archive by %.1f %%, which is significantly more than %g %%",
+			name, d.DeviationPercent, c.TolerancePercent)
+	case len(c.All()) == 0:
+		return "undecided: no run that counts has the parameters of a run of the archive"
 	}
+	open := "undecided: the runs do not show whether " + subject
+	more := fmt.Sprintf("about %d more runs would decide (--runs %d)", c.MoreRuns, c.runs+c.MoreRuns)
+	if c.MoreRuns == 1 {
+		more = fmt.Sprintf("one more run may decide (--runs %d)", c.runs+1)
+	}
+	switch {
+	case c.MoreRuns == 0:
+		return fmt.Sprintf("%s; even %d runs would not decide, so choose another --tolerance", open, manifest.MaxRuns)
+	case c.MoreArchiveRuns > 0:
+		return fmt.Sprintf("%s; %s, if the archive had %d more too", open, more, c.MoreArchiveRuns)
+	}
+	return open + "; " + more
+}
+
+// equivalenceTest judges the rows of one Comparison.
+type equivalenceTest struct {
+	tolerance float64 // a fraction of the archive's value
+	rows      int
+}
+
+// judge returns the verdict of a row, and the margin on which equivalence depends.
+func (t equivalenceTest) judge(archived, measured Summary) (Outcome, *float64) {
+	margin := differenceMargin(archived, measured, 2*alpha) // each one-sided test has the level alpha
+	if margin == nil {
+		return Undecided, nil
+	}
+	const rounding = 1e-9 // allows for floating-point errors, which would otherwise exceed a tolerance of 0
+	limit := (t.tolerance + rounding) * math.Abs(archived.Mean)
+	difference := math.Abs(measured.Mean - archived.Mean)
+	switch {
+	case difference+*margin <= limit:
+		return Equivalent, margin
+	case difference-*differenceMargin(archived, measured, alpha/float64(t.rows)) > limit:
+		return Different, margin
+	}
+	return Undecided, margin
+}
+
+// runsToDecide returns the fewest further runs that decide the open rows, if their means and variances stay as they are.
+// It adds runs to the archive only if that is necessary, because a reviewer cannot do that.
+func (t equivalenceTest) runsToDecide(open [][2]Summary) (runs, archiveRuns int) {
+	decides := func(runs, archiveRuns int) bool {
+		all := true
+		for _, row := range open {
+			archived, measured := row[0], row[1]
+			verdict, _ := t.judge(archived.withMoreRuns(archiveRuns, measured), measured.withMoreRuns(runs, archived))
+			if verdict == Different {
+				return true
+			}
+			all = all && verdict == Equivalent
+		}
+		return all
+	}
+	for _, both := range []int{0, 1} {
+		for n := 1; n+open[0][1].Runs <= manifest.MaxRuns; n += 1 + n/10 {
+			if decides(n, both*n) {
+				return n, both * n
+			}
+		}
+	}
+	return 0, 0
+}
+
+// withMoreRuns returns the estimate that further runs with the same variance would give.
+// A single run has no variance of its own, and takes that of the other side.
+func (s Summary) withMoreRuns(n int, other Summary) Summary {
+	deviation := s.deviation()
+	if s.Runs == 1 {
+		deviation = other.deviation()
+	}
+	s.Runs += n
+	s.stdErr = deviation / math.Sqrt(float64(s.Runs))
+	return s
+}
+
+// deviation is the standard deviation of the runs.
+func (s Summary) deviation() float64 { return s.stdErr * math.Sqrt(float64(s.Runs)) }
+
+// differenceMargin is welchMargin, but also accepts a single run on one side. It then assumes equal variances (Student's t).
+func differenceMargin(a, b Summary, level float64) *float64 {
+	if a.Runs > b.Runs {
+		a, b = b, a
+	}
+	if a.Runs > 1 || b.Runs == 1 {
+		return welchMargin(a, b, level)
+	}
+	return new(tQuantile(float64(b.Runs-1), level) * math.Hypot(b.deviation(), b.stdErr))
 }

@@ -41,6 +41,8 @@ type State struct {
 	ID        string   `json:"id"`        // the value of manifest.IDLabel
 	Hash      string   `json:"hash"`      // covers all that decides the results
 	Resources []string `json:"resources"` // the kinds of objects that a clean-up must look for
+	// Parameters has the values that Hash covers, so that a later command can add values.
+	Parameters []manifest.Parameter `json:"parameters,omitempty"`
 }
 
 // Directory holds the results of one experiment. One process at a time can have it open.
@@ -150,19 +152,22 @@ func (d *Directory) CheckTarget(t kubectl.Target) error {
 	return nil
 }
 
-// Begin starts or resumes an experiment. Once the directory has a finished run, the hash must stay the same.
-func (d *Directory) Begin(e *manifest.Experiment, s State) error {
+// Begin starts or resumes an experiment. Once the directory has a finished run, the hash must stay the same,
+// unless extends says that the experiment has only gained values of its parameters.
+func (d *Directory) Begin(e *manifest.Experiment, s State, extends bool) error {
 	if err := d.CheckTarget(s.Target); err != nil {
 		return err
 	}
-	if len(d.Records) > 0 && d.State.Hash != s.Hash {
+	isOther := d.State.Hash != s.Hash && !extends
+	if len(d.Records) > 0 && isOther {
 		return cli.Hint(fmt.Errorf("%s has runs with another workload, program, Planet or parameters", d.Path), "name another directory with --out")
 	}
-	if d.State.Hash != s.Hash { // the rejected runs belong to an earlier form of the experiment
+	if isOther { // the rejected runs belong to an earlier form of the experiment
 		if err := d.dropRejected(); err != nil {
 			return err
 		}
 	}
+	s.Parameters = e.Parameters
 	s.ID = cmp.Or(d.State.ID, NewID()) // the ID stays, so that a clean-up finds the objects of earlier runs
 	if err := d.writeJSON(stateFile, s); err != nil {
 		return err
@@ -175,7 +180,7 @@ func (d *Directory) Begin(e *manifest.Experiment, s State) error {
 			return err
 		}
 	}
-	return nil
+	return d.renumber(e)
 }
 
 func (d *Directory) dropRejected() error {

@@ -63,7 +63,7 @@ func Rows(summaries []Summary, columns ...Statistic) [][]string {
 		row := rows[len(rows)-1]
 		if s.Statistic == Mean {
 			copy(row[len(subject):], []string{fmt.Sprint(s.Runs), s.marked(), short(&s.Min), short(&s.Max), short(s.Margin)})
-		} else if i := slices.Index(columns, s.Statistic); i >= 0 {
+		} else if i := slices.Index(columns, s.Statistic); i >= 0 && !s.repeatsMean {
 			cell := &row[len(row)-len(columns)+i]
 			*cell = s.marked()
 			if s.Margin != nil {
@@ -79,13 +79,15 @@ func (c *Comparison) Rows() [][]string {
 	rows := [][]string{{"METRIC", "PARAMETERS", "ARCHIVE", "REPLAY", "DEVIATION", "MARGIN", "VERDICT"}}
 	for _, d := range c.All() {
 		rows = append(rows, []string{strings.TrimSuffix(d.Metric+" "+string(d.Statistic), " mean"), cmp.Or(d.Parameters.String(), "-"),
-			short(&d.Archive), short(d.Replay), fmt.Sprintf("%.1f %%", d.DeviationPercent), short(d.Margin), d.Verdict})
+			short(&d.Archive), short(d.Replay), fmt.Sprintf("%.1f %%", d.DeviationPercent), short(d.Margin), string(d.Verdict)})
 	}
 	return rows
 }
 
-// writePage writes report.html and its figures, and returns the names of the SVG files.
-func (r *report) writePage() (names []string, err error) {
+// writePage writes report.html and its figures, and returns the names of the SVG files. tables are the CSV files.
+func (r *report) writePage(tables []string) (names []string, err error) {
+	chosen, err := r.writeFigure("plot", r.chart(r.chosenMetric()))
+	names = []string{"plot.svg"}
 	var sections []section
 	// add writes the figures of a section, and appends the section unless it is empty. The first error stays in err.
 	add := func(title, text string, rows [][]string, figures map[string]figure.Figure) {
@@ -96,8 +98,7 @@ func (r *report) writePage() (names []string, err error) {
 		s := section{Title: title, Text: text, Rows: rows, Figures: map[string]template.HTML{}}
 		for _, name := range slices.Sorted(maps.Keys(figures)) {
 			svg, drawErr := r.writeFigure("figures/"+name, figures[name])
-			_, svg, _ = bytes.Cut(svg, []byte("-->")) // removes the XML declaration and the comment after it
-			s.Figures[name] = template.HTML(svg)
+			s.Figures[name] = svg
 			names = append(names, "figures/"+name+".svg")
 			err = cmp.Or(err, drawErr)
 		}
@@ -105,11 +106,10 @@ func (r *report) writePage() (names []string, err error) {
 			sections = append(sections, s)
 		}
 	}
-	add("Method", r.method(), nil, nil)
-	add("Verdicts", r.tally(), r.verdictRows(), nil)
 	if r.original != nil {
-		add("Replay", "The replay differs from the archive if the difference exceeds the margin (Welch's t, 95 % for all rows together). A margin needs two runs on each side.",
-			r.original.Compare(r.Records).Rows(), nil)
+		add("Comparison", "A row is equivalent if its difference ± MARGIN (90 %, Welch's t) is within the tolerance, "+
+			"which is the test by two one-sided tests. It is different if its interval is wholly beyond the tolerance, "+
+			"at a level of 95 % for all rows together.", r.comparison.Rows(), nil)
 	}
 	add("Results", fmt.Sprintf("Each statistic is computed over the samples of one run, after a warm-up of %v. The table has its mean over the runs, "+
 		"± the margin of the 95 %% confidence interval (Student's t). MIN, MAX and MARGIN belong to MEAN. RATE is samples per second. %s.", r.warmUp, ChangedLegend),
@@ -124,6 +124,8 @@ func (r *report) writePage() (names []string, err error) {
 			add(metric, "", nil, r.figures(metric))
 		}
 	}
+	add("Method", r.emulation()+" "+r.method(), nil, nil)
+	add("Verdicts", r.tally(), r.verdictRows(), nil)
 	if rows := disturbanceRows(r.All()); len(rows) > 1 {
 		add("Disturbance", fmt.Sprintf("A second is disturbed if a pod stood still, programs waited for a CPU, packets were late, "+
 			"or probes were far from their target. The time series shade those seconds. "+
@@ -137,13 +139,21 @@ func (r *report) writePage() (names []string, err error) {
 	if err != nil {
 		return nil, err
 	}
+	files := slices.Concat(slices.Sorted(slices.Values(tables)), []string{"samples.csv"}, slices.Sorted(maps.Keys(r.experiment.Files)))
+	if len(r.Records) > 0 {
+		files = append(files, archiveFile(r.experiment))
+	}
 	return append(names, ReportFile), r.replace(ReportFile, func(w io.Writer) error {
 		return template.Must(template.New("").Parse(pageText)).Execute(w, struct {
-			Name     string
-			Runs     []Record
-			Cautions []string
-			Sections []section
-		}{r.experiment.Name, r.All(), r.Cautions(), sections})
+			Name                      string
+			Runs                      []Record
+			Cautions                  []string
+			Sections                  []section
+			Chosen                    template.HTML
+			Result, Validity, Network string
+			Comparison                *Comparison
+			Files                     []string
+		}{r.experiment.Name, r.All(), r.Cautions(), sections, chosen, r.result(), r.tally(), r.emulation(), r.comparison, files})
 	})
 }
 
@@ -177,13 +187,14 @@ func (r *report) verdictRows() [][]string {
 	return rows
 }
 
-// writeFigure writes NAME.svg and NAME.pdf, and returns the SVG.
-func (r *report) writeFigure(name string, f figure.Figure) ([]byte, error) {
+// writeFigure writes NAME.svg and NAME.pdf, and returns the SVG as an element of a page.
+func (r *report) writeFigure(name string, f figure.Figure) (template.HTML, error) {
 	svg, pdf, err := f.Render()
 	if err != nil {
-		return nil, fmt.Errorf("draw %s: %w", name, err)
+		return "", fmt.Errorf("draw %s: %w", name, err)
 	}
-	return svg, cmp.Or(r.root.MkdirAll("figures", 0o755), r.write(name+".svg", svg), r.write(name+".pdf", pdf))
+	_, element, _ := bytes.Cut(svg, []byte("-->")) // removes the XML declaration and the comment after it
+	return template.HTML(element), cmp.Or(r.root.MkdirAll("figures", 0o755), r.write(name+".svg", svg), r.write(name+".pdf", pdf))
 }
 
 // network returns a table and a scatter plot that compare the measured RTTs between pairs of pods with their targets.

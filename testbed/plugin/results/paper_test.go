@@ -2,30 +2,20 @@ package results
 
 import (
 	"fmt"
-	"math"
-	"strings"
 	"testing"
 
 	"github.com/planetmesh/planetmesh/testbed/plugin/manifest"
 )
 
-func TestAxesHaveUnitsAndGeometricSweepsAreLogarithmic(t *testing.T) {
+func TestAxesHaveUnitsAndAreLinear(t *testing.T) {
 	r := report{experiment: &manifest.Experiment{Plot: manifest.Axes{Units: map[string]string{"goodput": "MB/s"}}}}
 	for name, want := range map[string]string{"commit_ms": "commit (ms)", "goodput": "goodput (MB/s)", "ops_per_s": "ops_per_s", "ms": "ms"} {
 		if got := r.label(name); got != want {
 			t.Errorf("%s has the label %q, want %q", name, got, want)
 		}
 	}
-	for values, want := range map[string]bool{
-		"4 8 16": true, "0.1% 0.3% 1% 3%": true, "100 1 10": true, "1 2 5 10": true,
-		"1 2 3 4 5": false, "0 1 10 100": false, "1 100": false, "1ms 10ms 1s": false, "10 50 100 150": false,
-	} {
-		if _, a := r.axis(manifest.Parameter{Name: "x", Values: strings.Fields(values)}); strings.Contains(a.Label, "logarithmic") != want {
-			t.Errorf("%s has the label %q", values, a.Label)
-		}
-	}
-	if at, _ := r.axis(manifest.Parameter{Values: []string{"4", "8", "16"}}); math.Abs(at["4"]+at["16"]-2*at["8"]) > 1e-9 {
-		t.Errorf("the positions %v are uneven", at)
+	if at, _ := r.axis(manifest.Parameter{Values: []string{"4", "8", "16"}}); at["16"]-at["8"] != 2*(at["8"]-at["4"]) {
+		t.Errorf("the positions %v bend a linear law", at)
 	}
 }
 

@@ -1,7 +1,9 @@
 package results
 
 import (
+	"errors"
 	"io"
+	"io/fs"
 	"path/filepath"
 
 	"github.com/planetmesh/planetmesh/testbed/plugin/hostview"
@@ -17,6 +19,9 @@ type Project struct {
 	Digest    string `json:"digest"`
 	Directory string `json:"directory,omitempty"` // with a base image, the directory and the record are empty
 	hostview.Record
+	// LeftOut counts the files and directories that an archive lacks of the snapshot. Needed has those that the experiment names.
+	LeftOut int      `json:"leftOut,omitempty"`
+	Needed  []string `json:"needed,omitempty"`
 }
 
 // Project returns the project of the directory's runs.
@@ -41,4 +46,19 @@ func (d *Directory) SetProject(p Project) error {
 		}
 	}
 	return d.writeJSON(ProjectInfoFile, p)
+}
+
+// hostFilesFile is not in the archive, because it names all files of the user's working directory.
+const hostFilesFile = "host-files.json"
+
+// HostFiles returns the digests of the working directory from before the first run that counts, for pods with
+// manifest.HostImage. If the directory has none yet, HostFiles stores and returns the result of current.
+func (d *Directory) HostFiles(current func() hostview.Digests) (digests hostview.Digests, _ error) {
+	if len(d.Records) > 0 {
+		if err := d.readJSON(hostFilesFile, &digests); !errors.Is(err, fs.ErrNotExist) {
+			return digests, err
+		}
+	}
+	digests = current()
+	return digests, d.writeJSON(hostFilesFile, digests)
 }

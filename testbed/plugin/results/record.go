@@ -173,10 +173,11 @@ func (r Record) Image(workload, container string) string {
 }
 
 // Digests lists "WORKLOAD CONTAINER DIGEST", sorted and without repetitions. It leaves out the images in except.
+// It also leaves out the project, of which an archive has only the published part.
 func (r Record) Digests(except ...string) (digests []string) {
 	for _, p := range r.Pods {
 		for _, c := range p.Containers {
-			if !slices.Contains(except, c.Image) {
+			if !slices.Contains(except, c.Image) && c.Image != manifest.ProjectImage && c.Name != manifest.ProjectContainer {
 				digests = append(digests, p.Workload+" "+c.Name+" "+c.Digest())
 			}
 		}

@@ -17,14 +17,15 @@ import (
 type report struct {
 	*Directory
 	experiment *manifest.Experiment
-	original   *Archive                      // the archive of a replay, or nil
+	original   *Archive                      // the archive with which the runs are compared, or nil
+	comparison *Comparison                   // with original
 	profiles   map[string]map[string]profile // by run and metric
 }
 
 // WriteReports analyses all runs again, and writes the CSV files, the figures and report.html. It returns the names of
-// the files that belong into the archive. original is the archive of a replay, and otherwise nil.
-func (d *Directory) WriteReports(e *manifest.Experiment, original *Archive) ([]string, error) {
-	r := &report{d, e, original, map[string]map[string]profile{}}
+// the files that belong into the archive. original is nil, or an archive with which the runs are compared within a tolerance.
+func (d *Directory) WriteReports(e *manifest.Experiment, original *Archive, tolerance float64) ([]string, error) {
+	r := &report{Directory: d, experiment: e, original: original, profiles: map[string]map[string]profile{}}
 	if err := d.replace("samples.csv", r.writeSamples); err != nil {
 		return nil, err
 	}
@@ -35,10 +36,10 @@ func (d *Directory) WriteReports(e *manifest.Experiment, original *Archive) ([]s
 	if err := d.updateRecordFiles(); err != nil {
 		return nil, err
 	}
-	names, err := r.writePage()
-	if err != nil {
-		return nil, err
+	if original != nil {
+		r.comparison = original.Compare(d.Records, tolerance)
 	}
+	var names []string
 	for _, t := range slices.Concat(detailTables(e, d.Records), r.summaryTables(), verdictTables(e, d.All()),
 		[]*table{runsTable(e, d.Records), effectsTable(e, d.Records)}) {
 		if err := d.write(t.file, t.take()); err != nil {
@@ -46,10 +47,8 @@ func (d *Directory) WriteReports(e *manifest.Experiment, original *Archive) ([]s
 		}
 		names = append(names, t.file)
 	}
-	// plot.svg shows the metric of spec.plot.y, or else the first metric. Its error bars show the range of the runs.
-	const confidence = false
-	_, err = r.writeFigure("plot", r.chart(cmp.Or(e.Plot.Y, metricNames(d.Records)[0]), confidence))
-	return append(names, "plot.svg"), err
+	drawn, err := r.writePage(names)
+	return append(names, drawn...), err
 }
 
 // updateRecordFiles rewrites the run.json of each run that counts, if the new analysis has changed the record.

@@ -33,7 +33,7 @@ func mustBegin(t testing.TB, e *manifest.Experiment) *Directory {
 	d, err := Open(t.TempDir())
 	must(t, err)
 	t.Cleanup(func() { d.Close() })
-	must(t, d.Begin(e, State{}))
+	must(t, d.Begin(e, State{}, false))
 	return d
 }
 
@@ -100,7 +100,7 @@ func TestHaltShowsInRatesAndFigures(t *testing.T) {
 		warnings int
 	}{manifest.APIVersion: {0.25, 0}, "planetmesh.io/v1alpha2": {1, 1}} {
 		e := &manifest.Experiment{Version: version, Rules: manifest.RulesOf(version)}
-		r := report{mustBegin(t, e), e, nil, map[string]map[string]profile{}}
+		r := report{Directory: mustBegin(t, e), experiment: e, profiles: map[string]map[string]profile{}}
 		run := mustFinish(t, r.Directory, Record{End: time.Unix(started+40, 0), Pods: []Pod{{Name: "a"}}}, func(w io.Writer, _ int) {
 			for at := range 10 {
 				fmt.Fprintf(w, "x,1,%d\n", started+at)
@@ -141,7 +141,7 @@ func TestStallFlagsOnlyTheStatisticsThatItChanged(t *testing.T) {
 
 func TestFiguresShowTheSamples(t *testing.T) {
 	e := &manifest.Experiment{}
-	r := report{mustBegin(t, e), e, nil, map[string]map[string]profile{}}
+	r := report{Directory: mustBegin(t, e), experiment: e, profiles: map[string]map[string]profile{}}
 	// The first run has four samples of 10 in each of six seconds, with an outage. The second run has eight samples of 30.
 	for i, seconds := range [][]int{{0, 1, 2, 7, 8, 9}, {0, 1}} {
 		mustFinish(t, r.Directory, Record{Combination: 1, Repetition: i + 1, Pods: []Pod{{Name: "a"}}}, func(w io.Writer, _ int) {
@@ -168,7 +168,7 @@ func TestWarmUpWithoutEffectOrWithoutRestIsNamed(t *testing.T) {
 		e := &manifest.Experiment{WarmUp: time.Minute}
 		d := mustBegin(t, e)
 		mustFinish(t, d, Record{Pods: []Pod{{Name: "a"}}}, func(w io.Writer, _ int) { fmt.Fprint(w, text) })
-		_, err := d.WriteReports(e, nil)
+		_, err := d.WriteReports(e, nil, 0)
 		if w := d.Records[0].Warnings; err != nil || len(w) != 1 || !strings.Contains(w[0].Message, want) {
 			t.Errorf("%q: got %v, %v", text, w, err)
 		}
@@ -190,7 +190,7 @@ func TestConfidenceIntervalsHaveTheirLevel(t *testing.T) {
 		if s := Summarise(a.Records, Mean)[0]; math.Abs(s.Mean-100) > *s.Margin {
 			missed++
 		}
-		if slices.ContainsFunc(a.Compare(runs(6, 30)).All(), func(d Difference) bool { return d.Verdict != "consistent" }) {
+		if slices.ContainsFunc(a.Compare(runs(6, 30), 0).All(), func(d Difference) bool { return d.Verdict == Different }) {
 			differs++
 		}
 	}
@@ -212,7 +212,7 @@ func TestUsersTextStaysText(t *testing.T) {
 			Network: []rtt.Pair{{From: text, FromLocation: text, TargetMs: 1, RTTMs: 1, Verdict: rtt.OK}},
 		}, func(w io.Writer, _ int) { fmt.Fprintf(w, "x,-1e99,%d\n%s,1\n", started+2, text) })
 	}
-	names, err := d.WriteReports(e, &Archive{Records: slices.Clone(d.Records)})
+	names, err := d.WriteReports(e, &Archive{Records: slices.Clone(d.Records)}, 10)
 	must(t, err)
 	for _, name := range append(names, "samples.csv") {
 		content, err := d.root.ReadFile(name)
@@ -259,7 +259,7 @@ func BenchmarkReport(b *testing.B) {
 			}
 			before, _ := cpu()
 			for b.Loop() {
-				_, err := d.WriteReports(e, nil)
+				_, err := d.WriteReports(e, nil, 0)
 				must(b, err)
 			}
 			after, peak := cpu()
@@ -282,7 +282,7 @@ func TestReportOfALocalRunNamesNoKubernetes(t *testing.T) {
 	e := &manifest.Experiment{}
 	d := mustBegin(t, e)
 	mustFinish(t, d, Record{Versions: Versions{Plugin: "0.6.0"}}, nil)
-	_, err := d.WriteReports(e, nil)
+	_, err := d.WriteReports(e, nil, 0)
 	must(t, err)
 	page, err := os.ReadFile(filepath.Join(d.Path, ReportFile))
 	if err != nil || !strings.Contains(string(page), ", with planet 0.6.0.") {

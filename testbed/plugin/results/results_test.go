@@ -111,13 +111,14 @@ func TestInvalidArchivesAreRefused(t *testing.T) {
 		{record, `{"combination": 2}`, "other parameters"},
 		{record, strings.Replace(wholeArchive[record], `"m"`, `"\u001b[2J"`, 1), "invalid metric"},
 	} {
-		if _, err := ReadArchive("f", bytes.NewReader(compress(t, tarOf(t, tt.name, tt.text)))); err == nil || !strings.Contains(err.Error(), tt.want) {
+		if _, err := ReadArchive("f", bytes.NewReader(compress(t, tarOf(t, tt.name, tt.text))), bytes.Clone); err == nil ||
+			!strings.Contains(err.Error(), tt.want) {
 			t.Errorf("%s: got %v, want %q", tt.name, err, tt.want)
 		}
 	}
 	whole, random := compress(t, tarOf(t, "other", "file")), rand.New(rand.NewPCG(1, 2))
 	for range 100 {
-		if _, err := ReadArchive("f", bytes.NewReader(whole[:random.IntN(len(whole))])); err == nil {
+		if _, err := ReadArchive("f", bytes.NewReader(whole[:random.IntN(len(whole))]), bytes.Clone); err == nil {
 			t.Error("a truncated archive is accepted")
 		}
 	}
@@ -126,14 +127,14 @@ func TestInvalidArchivesAreRefused(t *testing.T) {
 func FuzzReadArchive(f *testing.F) {
 	f.Add(tarOf(f, "../../other", "file"))
 	f.Fuzz(func(t *testing.T, text []byte) {
-		a, err := ReadArchive("f", bytes.NewReader(compress(t, text)))
+		a, err := ReadArchive("f", bytes.NewReader(compress(t, text)), bytes.Clone)
 		if err != nil {
 			return
 		}
 		r := report{Directory: &Directory{Records: a.Records}, experiment: a.Experiment, original: a}
-		svg, _, err := r.chart(metricNames(a.Records)[0], true).Render()
+		svg, _, err := r.chart(metricNames(a.Records)[0]).Render()
 		must(t, errors.Join(err, xml.Unmarshal(svg, new(struct{}))))
-		if c := a.Compare(a.Records); c.DeviationPercent != 0 {
+		if c := a.Compare(a.Records, 0); c.DeviationPercent != 0 {
 			t.Errorf("an archive differs from itself: %+v", c)
 		}
 	})
@@ -155,7 +156,8 @@ func TestComparison(t *testing.T) {
 		"zero":                     {m{"a": 0, "b": 0}, m{"a": 0, "b": 1}, 100},
 	} {
 		a := Archive{Records: record("kyoto", tt.then)}
-		if c := a.Compare(record("kyoto", tt.now)); c.DeviationPercent != tt.want || !c.SamePlacement || a.Compare(record("lagos", tt.now)).SamePlacement {
+		if c := a.Compare(record("kyoto", tt.now), 0); c.DeviationPercent != tt.want || !c.SamePlacement ||
+			a.Compare(record("lagos", tt.now), 0).SamePlacement {
 			t.Errorf("%s: got %+v, want %v", name, c, tt.want)
 		}
 	}

@@ -28,8 +28,9 @@ type Summary struct {
 	Margin    *float64 `json:"margin"`
 	Disturbed bool     `json:"disturbed,omitempty"` // the disturbance may have changed the statistic of a run
 
-	key    string  // identifies the combination, the metric and the statistic
-	stdErr float64 // the standard error of Mean
+	repeatsMean bool    // the statistic is a percentile or an extreme, and no run has more than one sample
+	key         string  // identifies the combination, the metric and the statistic
+	stdErr      float64 // the standard error of Mean
 }
 
 // Summarise sums up records that are sorted by combination. The order is by metric, combination and statistic.
@@ -47,7 +48,9 @@ func Summarise(records []Record, statistics ...Statistic) (all []Summary) {
 				if len(values) > 0 {
 					s := estimate(values)
 					s.Parameters, s.Metric, s.Statistic = runs[0].Parameters, metric, statistic
-					s.key = fmt.Sprintln(runs[0].Combination, metric, statistic)
+					s.key = fmt.Sprintf("%q %s %s", map[string]string(s.Parameters), metric, statistic)
+					s.repeatsMean = slices.Contains([]Statistic{P50, P95, P99, Min, Max}, statistic) &&
+						!slices.ContainsFunc(runs, func(r Record) bool { return r.Statistics[metric][Count] > 1 })
 					s.Disturbed = slices.ContainsFunc(runs, func(r Record) bool { return slices.Contains(r.Changed[metric], statistic) })
 					all = append(all, s)
 				}
@@ -78,7 +81,7 @@ func estimate(values []float64) Summary {
 		s.Mean, s.stdErr = mean, math.Sqrt(max(0, variance)/n)
 	}
 	if s.Runs > 1 {
-		s.Margin = new(distuv.StudentsT{Sigma: 1, Nu: n - 1}.Quantile(1-alpha/2) * s.stdErr)
+		s.Margin = new(tQuantile(n-1, alpha) * s.stdErr)
 	}
 	return s
 }
@@ -92,7 +95,12 @@ func welchMargin(a, b Summary, level float64) *float64 {
 	margin := math.Hypot(a.stdErr, b.stdErr)
 	if margin > 0 { // the Welch-Satterthwaite equation gives the degrees of freedom
 		freedom := 1 / (math.Pow(a.stdErr/margin, 4)/float64(a.Runs-1) + math.Pow(b.stdErr/margin, 4)/float64(b.Runs-1))
-		margin *= distuv.StudentsT{Sigma: 1, Nu: freedom}.Quantile(1 - level/2)
+		margin *= tQuantile(freedom, level)
 	}
 	return &margin
+}
+
+// tQuantile returns the factor of a two-sided confidence interval by Student's t, at a significance level.
+func tQuantile(freedom, level float64) float64 {
+	return distuv.StudentsT{Sigma: 1, Nu: freedom}.Quantile(1 - level/2)
 }

@@ -111,9 +111,9 @@ func (r *report) summaryTables() []*table {
 		return []*table{means, statistics}
 	}
 	t := newTable("comparison.csv", r.experiment, "metric", "archive", "replay", "deviation_percent", "margin", "verdict")
-	for _, d := range r.original.Compare(r.Records).Results {
+	for _, d := range r.comparison.Results {
 		t.add(d.Parameters, d.Metric, number(d.Archive), optional(d.Replay, 10), number(d.DeviationPercent),
-			optional(d.Margin, 10), d.Verdict)
+			optional(d.Margin, 10), string(d.Verdict))
 	}
 	return []*table{means, statistics, t}
 }

@@ -119,7 +119,6 @@ func (r Record) hasFinding(c manifest.Criterion) bool {
 }
 
 // judge sets the verdict and the warnings from the record alone. analyse adds the warnings about samples afterwards.
-// The warnings that make the run invalid come first.
 func (r *Record) judge() {
 	r.Verdict = Valid
 	r.Warnings = nil
@@ -161,6 +160,11 @@ func (r *Record) judge() {
 			r.warn("", "pod %s: %s", p.Name, message)
 		}
 	}
+	r.sortWarnings()
+}
+
+// sortWarnings puts the warnings that make the run invalid first.
+func (r *Record) sortWarnings() {
 	rank := func(w Warning) int {
 		if w.Invalid {
 			return 0

@@ -103,6 +103,11 @@ func (w *watcher) judgeDisturbance(from time.Time, target rtt.Timeline, probes [
 		for _, c := range m.cpuWaits {
 			meter.Add(disturbance.CPU, m.name+"/"+c.container, seconds(c.end.Add(-c.period)), seconds(c.end), c.waited.Seconds(), c.period.Seconds())
 		}
+		for _, e := range m.entries {
+			if stalled := e.Stalled.Seconds(); stalled > 0 {
+				meter.Add(disturbance.Stall, m.name+"/"+e.Container, seconds(e.Time)-stalled, seconds(e.Time), stalled, stalled)
+			}
+		}
 	}
 	if w.Experiment.Sidecar {
 		for _, m := range w.current { // the criterion exit judges the deleted pods

@@ -34,8 +34,13 @@ func (w *watcher) judgePod(m *member, out *results.Pod, measuredFrom time.Time, 
 	w.noteRepeatedBarriers(m)
 	if !failed {
 		w.noteEmptyScrapes(m, out)
+		w.judgeJob(m, out)
 	}
 	for _, e := range m.entries {
+		if e.Unflushed {
+			w.record.AddFinding(manifest.Data, "pod %s: a signal ended a process of container %s that had %s open, so the samples in its "+
+				"buffer are lost; flush each line, or flush and exit on SIGTERM", m.name, e.Container, sidecar.MetricsFile)
+		}
 		if e.TCP != nil {
 			out.TCP = e.TCP
 		}
@@ -53,6 +58,22 @@ func (w *watcher) judgePod(m *member, out *results.Pod, measuredFrom time.Time, 
 		if w.Experiment.Sidecar && slices.Contains(m.workload.Unsupervised, c.Name) {
 			w.record.Note("container %s of %s is not supervised: its CPU throttling is unknown, it was not stopped before its files were collected, "+
 				"and its log may have been rotated; a supervisor needs %s", c.Name, m.workload.Name, manifest.ToSupervise)
+		}
+	}
+}
+
+// judgeJob adds a finding if spec.duration has cut off a pod that is meant to finish. Its results then lack the slowest
+// operations. A pod that an event keeps down is not meant to finish.
+func (w *watcher) judgeJob(m *member, out *results.Pod) {
+	_, keptDown := w.timeline.Idle(m.identity, w.end)
+	if !m.workload.Finishes || !w.Experiment.HasFixedLength() || keptDown || out.Deleted {
+		return
+	}
+	for _, c := range out.Containers {
+		exited := slices.ContainsFunc(m.entries, func(e sidecar.Entry) bool { return e.Container == c.Name && e.Exit != nil })
+		if !exited && m.pod.Container(c.Name).State.Terminated == nil {
+			w.record.AddFinding(manifest.Data, "pod %s did not finish within spec.duration, and was cut off; raise the duration, "+
+				"or make a program that never ends a StatefulSet", m.name)
 		}
 	}
 }

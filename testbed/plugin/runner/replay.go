@@ -18,7 +18,7 @@ func (r *Runner) pinned() bool { return r.Original != nil && !r.Unpinned }
 // or the original run is on the local back end. That back end uses the running program as its planet-agent. It cannot
 // run a cluster's planet-agent image, and a cluster cannot pull the running program.
 func (r *Runner) unpinnable(record results.Record) []string {
-	original := r.Original.Original(record.Combination, record.Repetition)
+	original := r.Original.Original(record.Parameters, record.Repetition)
 	if r.Agent.Image == manifest.BuiltInAgent || original.Versions.PlanetAgent == manifest.BuiltInAgent {
 		return []string{r.Agent.Image}
 	}
@@ -30,7 +30,7 @@ func (r *Runner) checkImages(record results.Record) error {
 	if !r.pinned() {
 		return nil
 	}
-	want := r.Original.Original(record.Combination, record.Repetition).Digests()
+	want := r.Original.Original(record.Parameters, record.Repetition).Digests()
 	for _, got := range record.Digests(r.unpinnable(record)...) {
 		if !slices.Contains(want, got) {
 			return cli.Hint(fmt.Errorf("%s is not the image of the archive", got), unpinnedHint)

@@ -127,7 +127,7 @@ func (r *Runner) missingRuns() (missing []results.Record, total int) {
 	combinations := r.Experiment.Combinations()
 	for repetition := 1; repetition <= r.Experiment.Runs; repetition++ {
 		for i, values := range combinations {
-			if r.Original != nil && r.Original.Original(i+1, repetition).Combination == 0 {
+			if r.Original != nil && r.Original.Original(values, repetition).Combination == 0 {
 				continue // the archive has no run of this combination to compare with
 			}
 			total++
@@ -313,7 +313,7 @@ func (r *Runner) render(record results.Record) (*manifest.Run, error) {
 		return run, err
 	}
 	if !r.Unpinned {
-		run.Pin(r.Original.Original(record.Combination, record.Repetition).Image, r.unpinnable(record)...)
+		run.Pin(r.Original.Original(record.Parameters, record.Repetition).Image, r.unpinnable(record)...)
 	}
 	if run.PreferConstraints() && !r.relaxed {
 		r.relaxed = true

@@ -1,0 +1,337 @@
+package plugin
+
+import (
+	"archive/tar"
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"os"
+	"path"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/testbed/plugin/hostview"
+	"github.com/planetmesh/planetmesh/testbed/plugin/manifest"
+	"github.com/planetmesh/planetmesh/testbed/plugin/results"
+	"github.com/planetmesh/planetmesh/testbed/project"
+	"github.com/planetmesh/planetmesh/testbed/sidecar"
+)
+
+// The pods and the results directory have the whole project. The archive has only what its author would publish.
+
+// versionControl has the names of the directories of version control systems.
+var versionControl = []string{".git", ".hg", ".svn", ".bzr", ".jj", ".pijul", ".sl", "_darcs", "CVS"}
+
+// contents says what an archive has of the project, and why it has not been written.
+type contents struct {
+	Packed    []string `json:"packed"`    // the files of the project
+	LeftOut   []string `json:"leftOut"`   // files and directories, each with the reason
+	Undecided []string `json:"undecided"` // the likely secrets that prevent the archive
+}
+
+// publisher packs one archive.
+type publisher struct {
+	experiment *manifest.Experiment
+	directory  *results.Directory
+	checked    manifest.Checked
+	snapshot   *snapshot // nil without a project
+	approved   []string  // the values of --publish
+	shell      cli.Std
+	replay     bool // the experiment and its project come from an archive, and so are public already
+
+	source   *project.Source // the author's directory with its current exclusions, if it is known
+	ignored  map[string]bool // by git
+	unwanted map[string]bool // the paths of the snapshot, and the written files, that source excludes
+	named    []string        // the paths that the experiment names
+	recorded results.Project
+	homes    renaming
+	logins   renaming
+	leftOut  map[string]string // the reason for each path whose directory is not left out
+	spool    *os.File          // the edited snapshot, whose size must be known before it is packed
+	contents
+}
+
+var errUndecided = errors.New("likely secrets")
+
+// write packs the archive, and returns its path. If it finds likely secrets, it returns "", and p.Undecided names them.
+func (p *publisher) write(ctx context.Context, reports []string) (string, error) {
+	p.leftOut = map[string]string{}
+	if p.snapshot != nil {
+		reports = append(reports, manifest.ProjectFile, results.ProjectInfoFile)
+	}
+	file, err := p.directory.WriteArchive(p.experiment, reports, func(names []string) (project.Edit, error) {
+		return p.edit, p.readRules(ctx, names)
+	}, func() error {
+		if len(p.Undecided) > 0 {
+			return errUndecided
+		}
+		return nil
+	})
+	if p.spool != nil {
+		err = errors.Join(err, p.spool.Close(), os.Remove(p.spool.Name()))
+	}
+	for _, name := range slices.Sorted(maps.Keys(p.leftOut)) {
+		p.LeftOut = append(p.LeftOut, name+" ("+p.leftOut[name]+")")
+	}
+	if errors.Is(err, errUndecided) {
+		return "", nil
+	}
+	return file, err
+}
+
+// readRules reads the current exclusions and the author's names, and looks for secrets in the experiment's objects.
+// names are the files of the results directory that are about to be packed.
+func (p *publisher) readRules(ctx context.Context, names []string) (err error) {
+	for _, name := range p.checked.Secrets {
+		if !p.replay {
+			p.suspect(name, "a secret in the experiment")
+		}
+	}
+	p.named = slices.Clone(p.experiment.Project.Include)
+	for _, word := range hostview.Words(p.checked.Words) {
+		p.named = append(p.named, path.Clean(strings.TrimPrefix(word, manifest.ProjectDir+"/")))
+	}
+	var paths []string
+	if p.snapshot != nil {
+		if p.recorded, err = p.directory.Project(); err != nil {
+			return err
+		}
+		if p.source, err = p.snapshot.currentSource(); err != nil {
+			return err
+		}
+		paths = slices.Collect(maps.Keys(p.snapshot.index))
+	}
+	p.readNames()
+	if p.source == nil {
+		return nil
+	}
+	p.unwanted = map[string]bool{}
+	for _, name := range paths {
+		p.unwanted[name] = p.source.Skip(name)
+	}
+	for _, name := range paths { // a skipped directory stays for the sake of an exception below it
+		for dir := path.Dir(name); !p.unwanted[name] && p.unwanted[dir]; dir = path.Dir(dir) {
+			p.unwanted[dir] = false
+		}
+	}
+	patterns, err := readIgnoreFile(filepath.Join(p.source.Dir, ignoreFile))
+	if err != nil {
+		return err
+	}
+	for _, name := range names {
+		if written, ok := writtenPath(name); ok {
+			p.unwanted[name], _ = patterns.MatchesOrParentMatches(written) // readIgnoreFile has compiled the patterns
+			paths = append(paths, written)
+		}
+	}
+	p.ignored, err = project.GitIgnored(ctx, p.source.Dir, paths)
+	return err
+}
+
+// readNames finds the login and the home directories, both of this command and of the directory's first run.
+func (p *publisher) readNames() {
+	var homes []string
+	p.logins.to = anonymousLogin
+	dir, _ := os.Getwd() // the recorded paths matter more
+	for _, shell := range []cli.Std{p.shell, {Env: p.recorded.Env}} {
+		home := filepath.Clean(shell.Getenv("HOME"))
+		resolved, _ := resolvePath(home) // a user may have no home directory
+		paths := slices.Concat([]string{dir, p.recorded.Directory}, filepath.SplitList(shell.Getenv("PATH")), p.recorded.Private())
+		homes = append(homes, home, resolved)
+		for _, login := range []string{shell.Getenv("USER"), shell.Getenv("LOGNAME")} {
+			if login != "" && login != "root" {
+				homes = append(homes, directoriesOf(login, paths)...)
+				p.logins.from = append(p.logins.from, login)
+			}
+		}
+	}
+	p.homes = hideHomes(homes)
+}
+
+// writtenPath returns the path that a file of the results had in the working directory of a container.
+func writtenPath(name string) (string, bool) {
+	_, rest, _ := strings.Cut(name, "/outputs/"+sidecar.WrittenDir+"/")
+	_, written, ok := strings.Cut(rest, "/") // without the container's name
+	return written, ok
+}
+
+func (p *publisher) isApproved(name string) bool {
+	return slices.ContainsFunc(p.approved, func(part string) bool { return hostview.Inside(name, path.Clean(part)) })
+}
+
+func (p *publisher) isNamed(name string) bool {
+	return slices.ContainsFunc(p.named, func(named string) bool { return hostview.Inside(named, name) })
+}
+
+// excludes reports whether the archive leaves out a path of the project, and notes the reason.
+func (p *publisher) excludes(name string) bool {
+	if p.unwanted[name] {
+		if !p.unwanted[path.Dir(name)] {
+			p.leftOut[name] = ignoreFile
+		}
+		return true
+	}
+	if p.snapshot != nil && slices.Contains(p.snapshot.outdated, name) {
+		p.leftOut[name] = "changed since the runs"
+		return true
+	}
+	leadsToApproved := slices.ContainsFunc(p.approved, func(part string) bool { return hostview.Inside(path.Clean(part), name) })
+	elements := strings.Split(name, "/")
+	for i, element := range elements {
+		above, reason := strings.Join(elements[:i+1], "/"), ""
+		switch {
+		case slices.Contains(versionControl, element):
+			reason = "version control"
+		case leadsToApproved || p.isApproved(name):
+		case p.ignored[above]:
+			reason = "git ignores it"
+		case strings.HasPrefix(element, ".") && !p.isNamed(above):
+			reason = "hidden"
+		case element == "__pycache__":
+			reason = "generated"
+		}
+		if reason != "" {
+			p.leftOut[above] = reason
+			return true
+		}
+	}
+	return false
+}
+
+// suspect notes something that the author must decide on, unless --publish has decided.
+func (p *publisher) suspect(name, what string) {
+	if entry := name + " (" + what + ")"; !p.isApproved(name) && !slices.Contains(p.Undecided, entry) {
+		p.Undecided = append(p.Undecided, entry)
+	}
+}
+
+// edit is the project.Edit for the files of the results directory.
+func (p *publisher) edit(h *tar.Header, content io.Reader) (io.Reader, error) {
+	written, isWritten := writtenPath(h.Name)
+	isOfPod := strings.Contains(h.Name, "/pods/")
+	switch {
+	case h.Name == manifest.ProjectFile:
+		return p.editSnapshot(h, content)
+	case h.Name == results.ProjectInfoFile:
+		return p.editRecord(h)
+	case isWritten && (p.excludes(written) || p.unwanted[h.Name]):
+		return nil, nil
+	case isOfPod && strings.HasSuffix(h.Name, ".log"):
+		content, err := p.examine(h, content)
+		if err != nil {
+			return nil, err
+		}
+		return p.logins.edit(h, content)
+	case isOfPod, p.experiment.Files[h.Name] != nil && !p.replay:
+		return p.examine(h, content)
+	}
+	return p.homes.edit(h, content)
+}
+
+// examine takes the home directory out of a file, and searches the result for secrets while it is read.
+func (p *publisher) examine(h *tar.Header, content io.Reader) (io.Reader, error) {
+	content, err := p.homes.edit(h, content)
+	if h.Typeflag == tar.TypeDir || h.Typeflag == tar.TypeSymlink {
+		return content, err
+	}
+	return &searchingReader{content: content, search: func(part []byte, first bool) {
+		if (first || isText(part)) && project.LooksSecret(h.Name, part) {
+			p.suspect(h.Name, "looks like a secret")
+		}
+		if p.homes.finds(part) {
+			p.suspect(h.Name, "has your home directory")
+		}
+	}}, err
+}
+
+// editSnapshot returns the snapshot without the files that the archive leaves out.
+func (p *publisher) editSnapshot(h *tar.Header, snapshot io.Reader) (io.Reader, error) {
+	f, err := os.CreateTemp("", "planet-archive-")
+	if err != nil {
+		return nil, err
+	}
+	p.spool = f
+	err = project.Rewrite(f, snapshot, p.experiment.Project.MaxSize, func(h *tar.Header, content io.Reader) (io.Reader, error) {
+		if !p.replay && p.excludes(h.Name) {
+			return nil, nil
+		}
+		if h.Typeflag != tar.TypeDir {
+			p.Packed = append(p.Packed, h.Name)
+		}
+		if p.replay {
+			return p.homes.edit(h, content)
+		}
+		return p.examine(h, content)
+	})
+	if err == nil {
+		h.Size, err = f.Seek(0, io.SeekCurrent)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return io.NewSectionReader(f, 0, h.Size), nil
+}
+
+// editRecord returns the record of the project without the login, and with what a replay must know of the missing files.
+// It names only the files whose names the archive has anyway.
+func (p *publisher) editRecord(h *tar.Header) (io.Reader, error) {
+	record := p.recorded
+	record.Env = slices.Clone(record.Env)
+	for i, entry := range record.Env {
+		if name, _, _ := strings.Cut(entry, "="); name == "USER" || name == "LOGNAME" {
+			record.Env[i] = name + "=" + anonymousLogin
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(p.leftOut)) {
+		inVariable := slices.ContainsFunc(record.Env, func(entry string) bool { return strings.Contains(entry, record.Directory+"/"+name+"/") })
+		record.LeftOut++
+		if p.isNamed(name) || inVariable {
+			record.Needed = append(record.Needed, name)
+		}
+	}
+	text, err := json.MarshalIndent(record, "", "  ")
+	if err != nil {
+		return nil, err
+	}
+	return p.homes.edit(h, bytes.NewReader(append(text, '\n')))
+}
+
+// searchingReader passes its content to search in large parts, which overlap so that no secret is split.
+type searchingReader struct {
+	content io.Reader
+	search  func(part []byte, first bool)
+	part    []byte
+	begun   bool
+}
+
+func (r *searchingReader) Read(b []byte) (int, error) {
+	const partSize, overlap = 4 << 20, 4096
+	n, err := r.content.Read(b)
+	r.part = append(r.part, b[:n]...)
+	if len(r.part) >= partSize || err != nil {
+		r.search(r.part, !r.begun)
+		r.part, r.begun = slices.Delete(r.part, 0, max(0, len(r.part)-overlap)), true
+	}
+	return n, err
+}
+
+// print writes the lines of the summary that say what the archive has.
+func (c contents) print(w io.Writer) {
+	if len(c.Undecided) > 0 {
+		fmt.Fprintf(w, "warning: no archive was written, because of %s; the results are kept. List a file in .gitignore or %s, "+
+			"or approve it with --publish NAME, and repeat the command\n", cli.Plain(abbreviate(c.Undecided)), ignoreFile)
+		return
+	}
+	if len(c.Packed) > 0 {
+		fmt.Fprintf(w, "packed:  the experiment, its results, and %s\n", cli.Plain(abbreviate(c.Packed)))
+	}
+	if len(c.LeftOut) > 0 {
+		fmt.Fprintf(w, "omitted: %s; if a replay needs one, add --publish PATH. --json lists all files\n", cli.Plain(abbreviate(c.LeftOut)))
+	}
+}

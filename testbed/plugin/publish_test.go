@@ -1,0 +1,175 @@
+package plugin
+
+import (
+	"archive/tar"
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"os"
+	"os/exec"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/testbed/project"
+	"github.com/planetmesh/planetmesh/testbed/registry"
+)
+
+// projectCluster writes an experiment whose container has a project and further keys, and returns a cluster for it.
+func projectCluster(t *testing.T, keys string) *imageCluster {
+	t.Helper()
+	edits := strings.NewReplacer("v1alpha1", "v1alpha4", "  runs: 2\n  timeout: 6s", "  project: {image: 'python:3'}", "[2, 3]", "[2]",
+		`"example.org/app:latest"`, "$(planet.project), "+keys)
+	writeFiles(t, ".", map[string]string{"test.yaml": edits.Replace(experiment), "node.py": "1"})
+	return &imageCluster{fakeCluster: newCluster(), store: registry.Store(t.TempDir()), address: "192.0.2.1"}
+}
+
+// publishAsAlice runs test.yaml, and returns the summary and all names and contents in the archive.
+func publishAsAlice(t *testing.T, c *imageCluster, flags string) (s summary, packed string) {
+	t.Helper()
+	var out, errs bytes.Buffer
+	std := cli.Std{In: strings.NewReader(""), Out: &out, Err: &errs, Env: []string{"HOME=/home/alice", "USER=alice"}}
+	if code := cli.Main(t.Context(), newRoot(c), strings.Fields("run test.yaml --json "+flags), std); code != 0 {
+		t.Fatalf("exit code %d: %s", code, &errs)
+	}
+	must(t, json.Unmarshal(out.Bytes(), &s))
+	if _, err := os.Stat("test-results/test.tar.gz"); (err == nil) != (s.Archive != "") {
+		t.Fatalf("the summary names the archive %q: %v", s.Archive, err)
+	}
+	if s.Archive != "" {
+		for h, content := range untar(t, s.Archive) {
+			packed += h.Name + "\n" + string(content)
+		}
+	}
+	return s, packed
+}
+
+func git(t *testing.T, args ...string) {
+	t.Helper()
+	if out, err := exec.CommandContext(t.Context(), "git", args...).CombinedOutput(); err != nil {
+		t.Fatalf("git %v: %v: %s", args, err, out)
+	}
+}
+
+// Each private file has the word "private" in its name or content, and each other file has the word "public".
+func TestArchiveOfADrawnProjectHasNoPrivateByte(t *testing.T) {
+	for seed := range uint64(6) {
+		inDirectory(t, func(t *testing.T) {
+			random := rand.New(rand.NewPCG(seed, 0))
+			c := projectCluster(t, "command: [python3, node.py, .settings]")
+			files := map[string]string{".settings": "public-named /home/alice/data"}
+			var public, later []string
+			for i := range 24 {
+				dir := []string{"", "src/", "src/deep/", "vendor/"}[random.IntN(4)]
+				name := fmt.Sprint("private-", i)
+				switch random.IntN(8) {
+				case 0:
+					files[dir+".gitignore"] += "/" + name + "\n"
+				case 1:
+					files[dir+".gitignore"] += name + "/\n"
+					name += "/inner/file"
+				case 2:
+					name = "." + name
+				case 3:
+					name = []string{".hg/", ".svn/", "CVS/", "_darcs/"}[random.IntN(4)] + name
+				case 4:
+					files[ignoreFile] += dir + name + "\n"
+				case 5:
+					later = append(later, dir+name)
+				default:
+					name = fmt.Sprint("public-", i, ".py")
+					public = append(public, name)
+				}
+				files[dir+name] = "content of " + name
+			}
+			writeFiles(t, ".", files)
+			if seed%3 > 0 {
+				git(t, "init", "--quiet")
+			}
+			if seed%3 == 2 {
+				git(t, "init", "--quiet", "vendor")
+			}
+			c.written = map[string]string{"trace.csv": "public-trace", ".private-state": ""}
+			publishAsAlice(t, c, "")
+			writeFiles(t, ".", map[string]string{ignoreFile: files[ignoreFile] + strings.Join(later, "\n")})
+			for _, name := range later[:len(later)/2] {
+				must(t, os.Remove(name))
+			}
+			s, packed := publishAsAlice(t, c, "")
+			for _, word := range []string{"private-", "alice"} {
+				if i := strings.Index(packed, word); i >= 0 {
+					t.Errorf("seed %d: the archive has %.60q", seed, packed[i:])
+				}
+			}
+			for _, want := range append(public, "public-named /home/author/data", "public-trace") {
+				if !strings.Contains(packed, want) {
+					t.Errorf("seed %d: the archive lacks %s: %+v", seed, want, s.Contents)
+				}
+			}
+		})
+	}
+}
+
+func TestLikelySecretWithholdsTheArchiveUntilTheAuthorDecides(t *testing.T) {
+	inDirectory(t, func(t *testing.T) {
+		c := projectCluster(t, "command: [python3, node.py], env: [{name: DB_PASSWORD, value: hunter2}]")
+		writeFiles(t, ".", map[string]string{
+			"db.yaml": strings.Repeat("# padding\n", 5000) + "url: postgres://study:hunter3@db/study", "tool": "\x00/home/alice/src/tool.c",
+		})
+		s, _ := publishAsAlice(t, c, "")
+		want := []string{"DB_PASSWORD (a secret in the experiment)", "db.yaml (looks like a secret)", "tool (has your home directory)"}
+		if s.Archive != "" || s.Runs != 1 || !slices.Equal(s.Contents.Undecided, want) {
+			t.Fatalf("got %+v", s)
+		}
+		writeFiles(t, ".", map[string]string{".gitignore": "db.yaml"})
+		s, packed := publishAsAlice(t, c, "--publish DB_PASSWORD --publish tool")
+		if s.Resumed != 1 || strings.Contains(packed, "hunter3") || !slices.Contains(s.Contents.Packed, "tool") {
+			t.Errorf("got %+v", s)
+		}
+		if s, _ = publishAsAlice(t, c, ""); s.Archive != "" {
+			t.Error("the earlier archive has stayed")
+		}
+	})
+}
+
+func TestReplayNamesTheNeededFileThatItsArchiveLacks(t *testing.T) {
+	inDirectory(t, func(t *testing.T) {
+		c := projectCluster(t, "command: [./bin/node]")
+		writeFiles(t, ".", map[string]string{"bin/node": "", ".gitignore": "bin"})
+		mustExit(t.Context(), t, c, 0, "run test.yaml --runs 2")
+		mustExit(t.Context(), t, c, 0, "run test-results/test.tar.gz", "the archive lacks bin, which the experiment needs")
+		mustExit(t.Context(), t, c, 0, "run test.yaml --runs 2 --publish bin/node")
+		var names []string
+		for h, content := range untar(t, "test-results/test.tar.gz") {
+			if h.Name == "test/project.tar" {
+				must(t, project.Walk(bytes.NewReader(content), 1<<20, func(h *tar.Header, _ io.Reader) error {
+					names = append(names, h.Name)
+					return nil
+				}))
+			}
+		}
+		if want := []string{"bin", "bin/node", "node.py", "world.json"}; !slices.Equal(names, want) {
+			t.Errorf("got %v, want %v", names, want)
+		}
+	})
+}
+
+func TestSweepGainsAValueAndRunsAfterAnEditOfThePaper(t *testing.T) {
+	inDirectory(t, func(t *testing.T) {
+		c := projectCluster(t, "command: [python3, node.py]")
+		writeFiles(t, ".", map[string]string{"paper/main.tex": "first-draft", "input.txt": "1", "node.py": `open("input.txt")`})
+		publishAsAlice(t, c, "--set pods=3")
+		writeFiles(t, ".", map[string]string{"paper/main.tex": "second", "plot.py": ""})
+		s, packed := publishAsAlice(t, c, "--set pods=2,3 --runs 2")
+		if s.Resumed != 1 || s.Runs != 4 || strings.Contains(packed, "first-draft") {
+			t.Errorf("got %+v", s)
+		}
+		mustHave(t, "test-results/runs/002-001/manifests.json", `"parallelism": 3`)
+		mustExit(t.Context(), t, c, 0, "run test-results/test.tar.gz")
+		writeFiles(t, ".", map[string]string{"input.txt": "2"})
+		mustExit(t.Context(), t, c, 1, "run test.yaml --set pods=2,3 --runs 3", "has changed since the runs in test-results: input.txt")
+	})
+}

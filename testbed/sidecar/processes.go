@@ -1,0 +1,73 @@
+package sidecar
+
+import (
+	"fmt"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+
+	"golang.org/x/sys/unix"
+)
+
+// process is a process of the supervised program. It may end at any time, and then has none of the properties below.
+type process int
+
+// processes returns the processes that signalAll signals. If the supervisor is process 1, the container has its own PID
+// namespace, and all other processes count. Otherwise containers share the namespace, and only the program's group counts.
+func (s *supervisor) processes() (all []process) {
+	self := os.Getpid()
+	for _, name := range listDirectory("/proc") {
+		pid, err := strconv.Atoi(name)
+		if err != nil || pid == self {
+			continue
+		}
+		group, err := unix.Getpgid(pid)
+		if err == nil && (self == 1 || s.pid != 0 && group == s.pid) {
+			all = append(all, process(pid))
+		}
+	}
+	return all
+}
+
+func (p process) path(name string) string { return fmt.Sprintf("/proc/%d/%s", p, name) }
+
+// status returns the first word of a field in proc_pid_status(5), or "".
+func (p process) status(field string) string {
+	text, _ := os.ReadFile(p.path("status"))
+	_, rest, _ := strings.Cut("\n"+string(text), "\n"+field+":")
+	var word string
+	_, _ = fmt.Sscan(rest, &word)
+	return word
+}
+
+func (p process) alive() bool { return !slices.Contains([]string{"", "Z", "X"}, p.status("State")) }
+
+func (p process) stopped() bool { return p.status("State") == "T" }
+
+// catches reports whether the process has a handler for a signal.
+func (p process) catches(sig unix.Signal) bool {
+	mask, _ := strconv.ParseUint(p.status("SigCgt"), 16, 64)
+	return mask&(1<<(sig-1)) != 0
+}
+
+// isFilter reports whether the process reads from an earlier command of a pipeline.
+func (p process) isFilter() bool {
+	input, _ := os.Readlink(p.path("fd/0"))
+	inherited, _ := os.Readlink("/proc/self/fd/0")
+	return strings.HasPrefix(input, "pipe:") && input != inherited
+}
+
+// writes reports whether the process has a file open for writing.
+func (p process) writes(file os.FileInfo) bool {
+	return slices.ContainsFunc(listDirectory(p.path("fd")), func(fd string) bool {
+		target, err := os.Stat(p.path("fd/" + fd))
+		if err != nil || !os.SameFile(target, file) {
+			return false
+		}
+		link, err := os.Lstat(p.path("fd/" + fd)) // the link has the mode in which the file was opened
+		return err == nil && link.Mode()&0o200 != 0
+	})
+}
+
+func (p process) signal(sig unix.Signal) { _ = unix.Kill(int(p), sig) }
