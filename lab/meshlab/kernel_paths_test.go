@@ -120,6 +120,10 @@ func TestKernelSharesAMeshWithTheRelease(t *testing.T) {
 	_, err = w.Meshd(ctx, "gw-c", "join", "--state", "state", "--site", "c", "--prefix", "10.0.3.0/24", ticket)
 	w.must(err)
 	w.must(w.Run(ctx, "gw-c"))
+	for _, issuer := range []string{"gw-a", "gw-c"} {
+		w.must(w.Shell(ctx, issuer, ""+os.Getenv("MESHD")+" export | "+
+			"sed 's/^default:.*/default: allow/; s|^imports:.*|imports: [10.0.0.0/8]|' | "+os.Getenv("MESHD")+" apply -"))
+	}
 	w.must(w.Shell(ctx, "gw-c", "echo deny from any to any udp >p; "+os.Getenv("MESHD")+" policy set p --yes && "+os.Getenv("MESHD")+" rotate gateway --yes"))
 	_, _, err = w.WaitFull(ctx, netlab.PingOptions{}, nil)
 	w.must(err)

@@ -50,21 +50,21 @@ func (w *Internet) RollOver(ctx context.Context, from, to string) (gap time.Dura
 // SetACL sets an ACL, and waits until the table of a site shows its last line: a port that is
 // denied, and that the policy before must not have had. An empty text sets an empty policy.
 func (w *Internet) SetACL(ctx context.Context, site, text string, port int) error {
-	founder, sign := w.Sites[0].Gateways()[0], "chain judged"
-	command := []string{"policy", "clear", "--yes"}
-	if text != "" {
-		command = []string{"policy", "set", "policy", "--yes"}
-		text, sign = fmt.Sprintf("%s\ndeny from any to any tcp %d\n", text, port), fmt.Sprint(port, " counter")
+	founder := w.Sites[0].Gateways()[0]
+	if text == "" { // the command waits until the gateways have installed the rules
+		_, err := w.Meshd(ctx, founder, "policy", "clear", "--yes")
+		return err
 	}
+	text = fmt.Sprintf("%s\ndeny from any to any tcp %d\n", text, port)
 	if err := w.World().Host(founder).WriteFile("policy", []byte(text), 0o600); err != nil {
 		return err
 	}
-	if _, err := w.Meshd(ctx, founder, command...); err != nil {
+	if _, err := w.Meshd(ctx, founder, "policy", "set", "policy", "--yes"); err != nil {
 		return err
 	}
 	return Await(ctx, func() error {
 		table, err := w.World().Host("gw-"+site).Run(ctx, "nft", "list", "table", "inet", "planetmesh-pm0")
-		if err == nil && strings.Contains(table, sign) != (text != "") {
+		if err == nil && !strings.Contains(table, fmt.Sprint(port, " counter")) {
 			err = errors.New("the table has not changed")
 		}
 		return err

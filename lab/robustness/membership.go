@@ -58,7 +58,10 @@ func (r *run) join(ctx context.Context, d *daemon) (err error) {
 	command := []string{"join", "-"}
 	switch {
 	case d == r.daemons[0]:
-		return r.enrol(ctx, d, append([]string{"init", "--mesh", scenario.MeshName}, identity...)...)
+		if err := r.enrol(ctx, d, append([]string{"init", "--mesh", scenario.MeshName}, identity...)...); err != nil {
+			return err
+		}
+		return r.applyDocument(ctx, d)
 	case d == issuer:
 		issuer = r.daemons[0]
 		command = append(command, identity...)
@@ -77,6 +80,11 @@ func (r *run) join(ctx context.Context, d *daemon) (err error) {
 	}
 	if err := r.enrol(ctx, d, command...); err != nil {
 		return err
+	}
+	if d == r.daemon(d.site.Issuer()) { // a new organisation is closed
+		if err := r.applyDocument(ctx, d); err != nil {
+			return err
+		}
 	}
 	return r.grantDomains(ctx, d)
 }

@@ -6,6 +6,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/netip"
+	"slices"
 	"strings"
 
 	"github.com/planetmesh/planetmesh/lab/meshlab"
@@ -18,12 +20,32 @@ const documentFile = "/run/netlab/organisation.yaml"
 // versionComment identifies a policy in the text that a gateway reports.
 func versionComment(p model.Policy) string { return fmt.Sprintf("# version %d.", p.Version) }
 
-func aclLines(p model.Policy) []string { return append([]string{versionComment(p)}, p.Lines...) }
+// aclLines returns the ACL of an organisation. Its last lines repeat the defaults, so that no drawn allow rule is refused as useless.
+func aclLines(org string, p model.Policy) []string {
+	defaults := []string{"allow from org:" + org + " to any", "allow from org:" + org + " to dns", "outbound allow from any to any"}
+	return slices.Concat([]string{versionComment(p)}, p.Lines, defaults)
+}
+
+// allImports returns the entries that import everything that the other organisations can have.
+func (r *run) allImports(org string) (imports []scenario.Import) {
+	for _, s := range r.scenario.AllSites() {
+		if s.Org() == org {
+			continue
+		}
+		for _, p := range append(s.Ranges(), netip.MustParsePrefix(publicRange)) {
+			imports = append(imports, scenario.Import{Prefix: p, From: s.Org()})
+		}
+		if s.Domain() != "" {
+			imports = append(imports, scenario.Import{Domain: s.Domain(), From: s.Org()})
+		}
+	}
+	return imports
+}
 
 // setACL has an issuer sign the rules that its organisation has in the model. A restored issuer that has lost the
 // current document refuses rules alone, and asks for the whole file.
 func (r *run) setACL(ctx context.Context, issuer *daemon) error {
-	text := strings.Join(aclLines(r.model.Signed(issuer.site.Org())), "\n") + "\n"
+	text := strings.Join(aclLines(issuer.site.Org(), r.model.Signed(issuer.site.Org())), "\n") + "\n"
 	return meshlab.Await(ctx, func() error {
 		_, err := r.command(ctx, issuer, text, "policy", "set", "-", "--yes")
 		if err != nil && r.scenario.Has(scenario.Restoring, issuer.site.N) && strings.Contains(err.Error(), "use meshd apply") {
@@ -41,10 +63,11 @@ func (r *run) documentText(org string) string {
 		verdict = "deny"
 	}
 	text := fmt.Sprintf("organisation: %s\nissuers: %s\ndefault: %s\n", org, list("%s", r.model.Issuers(org)), verdict)
-	if p.Imports != nil {
-		text += fmt.Sprintf("imports: %s\n", list("%v", p.Imports))
+	if p.Imports == nil {
+		p.Imports = r.allImports(org)
 	}
-	return text + fmt.Sprintf("acl: |\n  %s\n", strings.Join(aclLines(p), "\n  "))
+	text += fmt.Sprintf("imports: %s\n", list("%v", p.Imports))
+	return text + fmt.Sprintf("acl: |\n  %s\n", strings.Join(aclLines(org, p), "\n  "))
 }
 
 // applyDocument has an issuer sign the document that its organisation has in the model.

@@ -68,6 +68,7 @@ var attacks = []struct {
 		victim := mustRecord(w.t, m, mustID(w.t, w.meshes[1]))
 		w.mustNotBelieve(m, func(r *record.Record) {
 			r.Chain, r.Routes, r.WireGuard, r.Link = victim.Chain, victim.Routes, victim.WireGuard, victim.Link
+			r.Sequence = victim.Sequence + 1
 		})
 	}},
 	{"exhaust memory with records", "record.limited", "come too fast", func(w *world, m *attacker) {

@@ -461,7 +461,7 @@ func (w *world) lies(m *attacker) map[string][]byte {
 	return map[string][]byte{
 		"signature of another":       flipped,
 		"signature over other bytes": newer,
-		"certificate of the victim":  ahead(func(r *record.Record) { r.Chain = victim.Chain; r.Routes = nil }),
+		"certificate of the victim":  ahead(func(r *record.Record) { r.Chain, r.Routes, r.Sequence = victim.Chain, nil, victim.Sequence+1 }),
 		"prefix of the victim":       ahead(func(r *record.Record) { r.Routes = routes("10.1.0.0/16") }),
 		"part of the victim's":       ahead(func(r *record.Record) { r.Routes = routes("10.1.2.0/24") }),
 		"wider than the own grant":   ahead(func(r *record.Record) { r.Routes = routes("10.0.0.0/8") }),

@@ -115,7 +115,7 @@ func TestStrictGatewayAnnouncesNoLaterGrant(t *testing.T) {
 	})
 }
 
-func TestIssuerThatTheRootAppointsSignsNoACLForAStrictGateway(t *testing.T) {
+func TestIssuerThatTheRootAppointsSignsNoACL(t *testing.T) {
 	testwait.Long(t)
 	t.Parallel()
 	withSecret(t, func(t *testing.T, w *world, secret core.Secret) {
@@ -134,11 +134,10 @@ func TestIssuerThatTheRootAppointsSignsNoACLForAStrictGateway(t *testing.T) {
 		}
 
 		w.must(w.meshes[0].Trust().AddIssuer(t.Context(), "gw-kyoto-student"))
-		w.must(w.meshes[student].Trust().SetPolicy(""))
+		w.refuses(w.meshes[student].Trust().SetPolicy(""), "not a signer")
 		id := mustID(t, w.meshes[student])
-		w.warns(kyoto, "gw-kyoto-student", "policySigners", id.String())
-		w.reopen(lab, strict)
-		w.warns(lab, "policySigners")
+		w.warns(kyoto, "gw-kyoto-student", "does not list an issuer", id.String())
+		time.Sleep(time.Minute) // virtual
 		enforce("the ACL stands", ours, kyoto, lab)
 		for kind, text := range map[core.EventKind]string{core.EventIssuer: id.String(), core.EventPrefix: "10.20.2.0/24"} {
 			if !w.audited(kyoto, kind, text) || !w.audited(1, kind, text) {
@@ -157,6 +156,7 @@ func TestIssuerThatTheRootAppointsSignsNoACLForAStrictGateway(t *testing.T) {
 		w.must(w.meshes[kyoto].Trust().SetPolicy(ours + ",23"))
 		enforce("a signer with a new identity and a new issuing key is followed", ours+",23", kyoto, lab)
 
+		w.must(w.meshes[kyoto].Trust().AddIssuer(t.Context(), "gw-kyoto-student"))
 		w.reopen(lab, func(c *core.Config) { c.PolicySigners = []core.GatewayID{id} })
 		w.must(w.meshes[student].Trust().SetPolicy("# listed"))
 		enforce("a listed signer is accepted", "# listed", lab)

@@ -11,8 +11,7 @@ import (
 // ErrNotSigner says that this gateway is an issuer, but that the Document of its organisation does not list it.
 var ErrNotSigner = trust.ErrNotSigner
 
-// Document returns the Document of this gateway's organisation. If there is none, it returns a Document that allows and
-// denies the same connections as the organisation does now. Errors: ErrNotIssuer.
+// Document returns the Document of this gateway's organisation. Errors: ErrNotIssuer.
 func (t *Trust) Document(ctx context.Context) (Document, error) {
 	return t.m.acl.Document(ctx)
 }

@@ -122,7 +122,8 @@ func TestMembersWarnIfNoIssuerIsASigner(t *testing.T) {
 	withDocument(t, func(w *world, _ core.Secret, first, second, member int) {
 		w.lose(first)
 		_, err := w.issuer(second).Remove("gw-kyoto-main")
-		w.must(err)
+		w.refuses(err, "not a signer") // its key would stay valid
+		w.letIn(second, "kyoto-main", "gw-kyoto-main", "10.20.1.0/24")
 		w.warns(member, "no known issuer is a signer")
 	})
 }

@@ -10,7 +10,6 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/admission/acl"
 	"github.com/planetmesh/planetmesh/overlay/internal/admission/ca"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/declared"
-	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
 )
 
 // Errors of Trust.ApplyFile. Test with errors.Is.
@@ -122,16 +121,6 @@ func CompareFiles(ctx context.Context, before, after OrganisationFile, beforeSou
 		return FileComparison{}, err
 	}
 	return declared.Compare(ctx, acl.Declared(old), acl.Declared(next), beforeSource, afterSource)
-}
-
-// CloseDocument returns the Document with "default: deny". Unless the Document has imports, the result imports only private
-// prefixes and the domain internal from other organisations.
-func CloseDocument(d Document) Document {
-	d.DefaultDeny = true
-	if d.Imports == nil {
-		d.Imports = policy.Closed().Imports
-	}
-	return d
 }
 
 func checkFileOptions(o FileOptions) error {

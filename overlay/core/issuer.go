@@ -4,6 +4,7 @@ import (
 	"context"
 	"net/netip"
 
+	"github.com/planetmesh/planetmesh/overlay/internal/admission/acl"
 	"github.com/planetmesh/planetmesh/overlay/internal/admission/ca"
 	"github.com/planetmesh/planetmesh/overlay/internal/admission/membership"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
@@ -29,6 +30,7 @@ var (
 type Issuer struct {
 	service *membership.Service
 	issuer  *ca.Issuer
+	acl     *acl.Service
 }
 
 // Issuer returns this gateway's intermediate CA, or ErrNotIssuer. Each issuer of an organisation keeps a ledger of the
@@ -38,7 +40,7 @@ func (m *Mesh) Issuer() (*Issuer, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Issuer{m.membership, i}, nil
+	return &Issuer{m.membership, i, m.acl}, nil
 }
 
 // Members returns the gateways that this or another issuer of the organisation certified, by site and name.
@@ -65,8 +67,17 @@ func (i *Issuer) Removal(name string) (Removal, error) {
 // Remove revokes a gateway or a site, and so every copy of its state. Each gateway drops the sessions and routes
 // when the revocation arrives; names and prefixes are free at once. A revoked machine needs a new ticket and new keys.
 //
-// The errors are those of Removal and of the store. After an error of the store, another call completes the removal.
+// The issuing key of a removed issuer is revoked too, which only a signer of the Document can do.
+//
+// The errors are ErrNotSigner, and those of Removal and of the store. After an error of the store, another call completes the removal.
 func (i *Issuer) Remove(name string) (Removal, error) {
+	planned, err := i.Removal(name)
+	if err != nil {
+		return planned, err
+	}
+	if err := i.acl.RevokeKeysOf(planned.Members); err != nil {
+		return Removal{}, err
+	}
 	return i.service.Revoke(i.issuer, name)
 }
 

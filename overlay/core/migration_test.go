@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"slices"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -79,7 +80,7 @@ func checkOpensWhole(t *testing.T, release string, saved savedState) {
 	if !slices.Equal(got, want) {
 		t.Errorf("members %q, want %q", got, want)
 	}
-	if got := w.meshes[0].Trust().Policy().Text; release >= "0.3.0" && got != "deny from any to any tcp 23\n" {
+	if got := w.meshes[0].Trust().Policy().Text; release >= "0.3.0" && !strings.HasPrefix(got, "deny from any to any tcp 23\n") {
 		t.Errorf("the ACL is %q", got)
 	}
 	w.restart(0) // from the new format

@@ -79,7 +79,7 @@ func TestOldMemberBlocksWhatItWouldNotEnforceUntilItIsUpgraded(t *testing.T) {
 		} {
 			w.wantRefusedFor("gw-site1", what, err)
 		}
-		if p := trust.Policy(); p.By != "" {
+		if p := trust.Policy(); p.Text != "" {
 			t.Errorf("a policy is signed: %+v", p)
 		}
 		// These changes do not depend on the old member.
@@ -95,10 +95,11 @@ func TestOldMemberBlocksWhatItWouldNotEnforceUntilItIsUpgraded(t *testing.T) {
 
 func TestOldIssuerBlocksWhatItWouldUndoUntilItIsRemoved(t *testing.T) {
 	t.Parallel()
-	withTwoIssuers(t, func(t *testing.T, w *world) {
+	withSecret(t, func(t *testing.T, w *world, _ core.Secret) {
+		key := statetest.Must(w.meshes[0].Trust().Authority())
+		w.must(w.meshes[1].Trust().Install(t.Context(), w.signed(1, core.PaperRequest{}, key))) // an issuer that is no signer
 		exit := core.WidenRequest{Gateway: "gw-site2", Roles: core.Roles{Exit: true}}
 		statetest.Must(w.meshes[0].WidenGrant(t.Context(), exit))
-		w.must(w.apply(0, core.FileOptions{}, withoutSecondIssuer))
 		w.makeOld(1)
 		w.makeOld(3)
 		w.wantOld("gw-site1, gw-site3")
@@ -118,7 +119,6 @@ func TestOldIssuerBlocksWhatItWouldUndoUntilItIsRemoved(t *testing.T) {
 		w.wantRefusedFor("gw-site1", "new signer", w.meshes[0].Trust().AddIssuer(t.Context(), "gw-site1"))
 		w.mustTicket(core.TicketRequest{Site: "plain"})
 
-		w.must(w.meshes[0].Trust().RevokeIssuer(t.Context(), "gw-site1"))
 		statetest.Must(w.issuer(0).Remove("gw-site1"))
 		w.wantOld("gw-site3")
 		for _, req := range special {

@@ -143,7 +143,7 @@ func (m *Mesh) applyFirstState(ctx context.Context, previous *takeoverState) err
 		m.hooks.Opened(simulatorView{m})
 	}
 	m.registry.Restore() // passes the stored records of the peers to the components
-	m.db.Pins.Limit(m.cfg.PolicySigners, m.cfg.Strict, m.registry)
+	m.db.Pins.Limit(m.cfg.PolicySigners, m.cfg.Strict, m.db.Signers.Own().HasDocument(), m.registry)
 	// Save only if necessary, because each write delays the next write, which stores the first peers.
 	if m.registry.ExpiredWhileOff() {
 		m.saver.Dirty.Fire()

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"net/netip"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -24,6 +25,16 @@ func (w *world) oneMore() int {
 	return len(w.meshes) - 1
 }
 
+// openUp gives the organisation of an issuer the default allow, and imports the test's networks from all other organisations.
+func (w *world) openUp(at int) {
+	w.t.Helper()
+	w.must(w.apply(at, core.FileOptions{}, func(d *core.Document) {
+		d.DefaultDeny = false
+		d.Imports = []core.Import{{Prefix: netip.MustParsePrefix("10.0.0.0/8")}, {Domain: "org"}}
+	}))
+}
+
+// letKyotoIn adds a second organisation, and opens both organisations to each other.
 func (w *world) letKyotoIn() int {
 	w.t.Helper()
 	o, first := w.kyoto()
@@ -35,6 +46,8 @@ func (w *world) letKyotoIn() int {
 		w.t.Errorf("the ticket once more: %v", err)
 	}
 	w.start(i)
+	w.openUp(0)
+	w.openUp(i)
 	w.routesTo("10.20.1.0/24", "gw-kyoto-main", 0, 1, 2)
 	w.routesTo("10.1.0.0/16", "gw-site1", i)
 	return i
@@ -180,7 +193,10 @@ func TestTwoOfThreeSignWhatTouchesTheWhole(t *testing.T) {
 		w.must(err)
 		_, err = core.JoinSigned(w.stores[kyoto], paper, first)
 		w.must(err)
-		w.startAll(kyoto)
+		w.start(kyoto)
+		w.openUp(0)
+		w.openUp(kyoto)
+		w.startAll()
 		w.letIn(kyoto, "kyoto-uji", "", "10.20.2.0/24")
 		w.routesTo("10.0.0.0/24", "gw-eth-main", 1, 2)
 

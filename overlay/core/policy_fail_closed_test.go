@@ -24,7 +24,10 @@ func TestGatewayThatJoinedBeforeThePolicyLetsNobodyInUntilItHasIt(t *testing.T) 
 				w.mustTicket(core.TicketRequest{Site: o.Name, SitePrefix: o.SitePrefix, Prefixes: o.Ranges}),
 				core.JoinOptions{ListenPacket: w.config(kyoto).ListenPacket, First: first})
 			w.must(err)
-			w.startAll(kyoto)
+			w.start(kyoto)
+			w.openUp(0)
+			w.openUp(kyoto)
+			w.startAll()
 			for _, joins := range []bool{joinsFirst, !joinsFirst} {
 				if joins {
 					_, err = w.join(late, w.stores[late], w.mustTicket(core.TicketRequest{Site: "late", Prefixes: mustPrefixes(t, "10.9.0.0/16")}))
@@ -40,8 +43,8 @@ func TestGatewayThatJoinedBeforeThePolicyLetsNobodyInUntilItHasIt(t *testing.T) 
 			w.meshes[late], err = core.Open(t.Context(), cfg)
 			w.must(err)
 			time.Sleep(10 * time.Minute) // virtual
-			if v, err := w.judge(late, "10.20.1.1", "10.9.0.1"); err != nil || v.Allow {
-				t.Errorf("joined before the policy %v: %+v, %v; warnings %q", joinsFirst, v, err, w.meshes[late].Status().Warnings)
+			if w.admits(late, kyoto) {
+				t.Errorf("joined before the policy %v: warnings %q", joinsFirst, w.meshes[late].Status().Warnings)
 			}
 		})
 	}

@@ -127,7 +127,7 @@ func TestEmbeddedGatewayEnforcesThePolicy(t *testing.T) {
 		}
 		testwait.True(t, "a hit of the rule", func() bool {
 			hits, err := a.Trust().PolicyHits()
-			return err == nil && len(hits) == 1 && hits[0].Packets > 0 && a.Status().Counters["acl.denied"] > 0
+			return err == nil && len(hits) == 3 && hits[0].Packets > 0 && a.Status().Counters["acl.denied"] > 0
 		})
 	})
 }

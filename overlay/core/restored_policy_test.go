@@ -1,6 +1,7 @@
 package core_test
 
 import (
+	"net/netip"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -15,7 +16,7 @@ func TestRestoreDoesNotRollThePolicyBack(t *testing.T) {
 	testwait.Long(t)
 	t.Parallel()
 	const loose, tight = "allow from any to any tcp 22\ndeny from any to any", "deny from any to any"
-	for name, inBackup := range map[string]string{"older policy": loose, "no policy": ""} {
+	for name, inBackup := range map[string]string{"older policy": loose, "no rules": ""} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			synctest.Test(t, func(t *testing.T) {
@@ -29,7 +30,10 @@ func TestRestoreDoesNotRollThePolicyBack(t *testing.T) {
 				w.must(err)
 				w.start(kyoto)
 				set := func(text string) {
-					w.must(w.meshes[kyoto].Trust().SetPolicy(text))
+					d := core.Document{Organisation: o.Name, Issuers: []core.Signer{{Gateway: "gw-kyoto-main"}}, ACL: text}
+					d.Imports = []core.Import{{Prefix: netip.MustParsePrefix("10.0.0.0/16")}}
+					_, err := w.applyFile(kyoto, core.OrganisationFile{Document: d}, core.FileOptions{})
+					w.must(err)
 					time.Sleep(5 * time.Second) // virtual: the peer has the record
 				}
 				startFrom := func(store *core.MemStore) {
@@ -46,9 +50,7 @@ func TestRestoreDoesNotRollThePolicyBack(t *testing.T) {
 						t.Fatalf("%s: %+v, %v; want closed %t; warnings: %s", when, v, err, closed, warnings)
 					}
 				}
-				if inBackup != "" {
-					set(inBackup)
-				}
+				set(inBackup)
 				backup := w.stores[kyoto].Clone()
 				startFrom(backup.Clone())
 				expect("after the restore of a current backup", false)
@@ -61,6 +63,7 @@ func TestRestoreDoesNotRollThePolicyBack(t *testing.T) {
 				expect("after a restart", true)
 				startFrom(backup.Clone())
 				expect("after a second restore", true)
+				w.refuses(w.meshes[kyoto].Trust().SetPolicy(loose), "use meshd apply")
 				set(loose)
 				expect("after a new policy", false)
 				startFrom(w.stores[kyoto])
@@ -92,18 +95,9 @@ func TestRestoreDoesNotRollThePolicyBack(t *testing.T) {
 				w.warns(kyoto, "older backup")
 				expect("after a restore and a renewal before any peer answered", true)
 
-				// Outbound connections stop only if the lost policy may have denied some of them.
-				for lost, leaves := range map[string]bool{tight: true, "outbound deny from any to any tcp 25\n" + tight: false} {
-					set(loose)
-					backup = w.stores[kyoto].Clone()
-					set(lost)
-					for _, when := range []string{"after a restore", "after a second restore"} {
-						startFrom(backup.Clone())
-						expect(when, true)
-						if v, err := w.judge(kyoto, "10.20.1.1", "10.0.0.1"); err != nil || v.Allow != leaves {
-							t.Fatalf("%s that has lost %q: outbound %+v, %v; want allowed %t", when, lost, v, err, leaves)
-						}
-					}
+				// The lost policy may have had other imports, so outbound connections stop too.
+				if v, err := w.judge(kyoto, "10.20.1.1", "10.0.0.1"); err != nil || v.Allow {
+					t.Errorf("outbound: %+v, %v", v, err)
 				}
 			})
 		})

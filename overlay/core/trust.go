@@ -56,7 +56,10 @@ func (t *Trust) AddIssuer(ctx context.Context, gateway string) error {
 	if err := t.m.membership.AddIssuer(ctx, gateway); err != nil {
 		return err
 	}
-	return t.m.acl.AddSigner(gateway)
+	if err := t.m.acl.AddSigner(gateway); err != nil {
+		return err
+	}
+	return t.m.acl.AwaitSigners(ctx, gateway)
 }
 
 // CheckRemoval returns ErrOldGateway if a gateway that stays after a removal may go on accepting the removed keys.

@@ -80,6 +80,12 @@ func TestWhoIsNamesOnlyTheOwnerOfTheRoute(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, mesh *testMesh) {
 		zurich, lagos := mesh.zurich, mesh.join("lagos", "10.1.0.0/16", "2001:db8:1::/48")
 		kyoto := mesh.joinOrganisation(t, "kyoto", "", "10.20.0.0/16")
+		for _, issuer := range []*meshnet.Gateway{zurich, kyoto} {
+			trust := (*core.Mesh)(issuer.Mesh()).Trust()
+			f := must(trust.ExportFile(t.Context()))
+			f.Imports = []core.Import{{Prefix: netip.MustParsePrefix("10.0.0.0/8")}, {Prefix: netip.MustParsePrefix("2001:db8::/32")}}
+			must(trust.ApplyFile(t.Context(), f, core.FileOptions{}))
+		}
 		time.Sleep(settle)
 		var none meshnet.Caller
 		gateway := meshnet.Caller{Gateway: "gw-lagos", Site: "lagos", Organisation: "example"}

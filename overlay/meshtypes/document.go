@@ -12,7 +12,7 @@ type Document struct {
 	Issuers []Signer `json:"issuers"`
 	// DefaultDeny denies connections from other organisations if no rule matches.
 	DefaultDeny bool `json:"defaultDeny"`
-	// Imports are the prefixes and domains of other organisations that members use. Nil means all, and empty means none.
+	// Imports are the prefixes and domains of other organisations that members use.
 	Imports []Import `json:"imports"`
 	// ACL is the text of the Policy.
 	ACL string `json:"acl"`

@@ -35,7 +35,7 @@ type InitRequest struct {
 	Gateway string
 	// Prefixes are what the first gateway may announce.
 	Prefixes []netip.Prefix
-	// Closed starts the organisation with a default-deny Document, whose only signer is this gateway.
+	// Closed has no effect, because every organisation begins with a Document that denies the other organisations.
 	Closed bool
 	// Now reads the wall clock; nil means time.Now.
 	Now func() time.Time

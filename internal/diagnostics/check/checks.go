@@ -515,11 +515,6 @@ var (
 		cause: "An issuer has granted a prefix after the gateway joined.",
 		fix:   "To decide here what the gateway exports, list the prefixes in `announce`.",
 	})
-	RiskyImport = declare(routeSubject, Check{
-		name:  "risky-import",
-		cause: "A prefix or domain of another organisation takes traffic that may not be meant for the mesh.",
-		fix:   "List what to import in `accept`, or set `strict: true`.",
-	})
 	UnreachableRoute = declare(routeSubject, Check{
 		name:  "unreachable-route",
 		cause: "The gateway rejects packets for a prefix that belongs to another site but has no route through the mesh.",
@@ -614,11 +609,6 @@ var (
 		name:  "policy-signers",
 		cause: "The signer of the current ACL is not permitted here, or `policySigners` names an unknown issuer.",
 		fix:   "Run `meshd policy set` on a permitted issuer, or correct `policySigners`.",
-	})
-	StrictWithoutFile = declare(aclSubject, Check{
-		name:  "strict-without-file",
-		cause: "The organisation relies on `strict`, so its members without that key are open to other organisations.",
-		fix:   "Write a file with `meshd export --closed`, and apply the file.",
 	})
 	UnfinishedApply = declare(aclSubject, Check{
 		name:  "unfinished-apply",

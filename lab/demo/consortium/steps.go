@@ -82,13 +82,13 @@ func (c *consortium) found(ctx context.Context) error {
 	c.uni = c.newOrganisation("uni", rule{"allow", "org:eth", "any", 22}, rule{"allow", "org:inst", "site:uni-main", 80})
 	c.inst = c.newOrganisation("inst", rule{"allow", "org:uni", "any", 80})
 	return harness.Steps(ctx,
-		c.do(ethMain, "init --closed --mesh eth --site eth-main --prefix 10.10.1.0/24 --state "+c.StateDir(ethMain)), c.start(ethMain, ""),
+		c.do(ethMain, "init --mesh eth --site eth-main --prefix 10.10.1.0/24 --state "+c.StateDir(ethMain)), c.start(ethMain, ""),
 		c.ticket("uni", ethMain, "ticket --org uni --site-prefix uni- --prefix 10.20.0.0/16"),
 		c.ticket("inst", ethMain, "ticket --org inst --site-prefix inst- --prefix 10.30.0.0/16"),
 		c.createRepository(c.eth), c.apply(c.eth, "--yes"), // the file withdraws the role of a relay
-		c.join(uniMain, "uni", "--closed --site uni-main --prefix 10.20.1.0/24"), c.start(uniMain, ""),
+		c.join(uniMain, "uni", "--site uni-main --prefix 10.20.1.0/24"), c.start(uniMain, ""),
 		c.createRepository(c.uni), c.apply(c.uni, "--yes"),
-		c.join(instMain, "inst", "--closed --site inst-main --prefix 10.30.1.0/24"), c.start(instMain, ""),
+		c.join(instMain, "inst", "--site inst-main --prefix 10.30.1.0/24"), c.start(instMain, ""),
 		c.createRepository(c.inst), c.apply(c.inst, "--yes"))
 }
 

@@ -8,13 +8,12 @@ import (
 	"github.com/planetmesh/planetmesh/lab/robustness/scenario"
 )
 
-// Policy is what an organisation has signed. The zero value allows everything.
+// Policy is what an organisation has signed. The zero value is the file with which its operator first opens it to all others.
 type Policy struct {
-	Version  int
-	Lines    []string
-	Document bool // the organisation has applied a document
-	Deny     bool
-	Imports  []scenario.Import // nil for all
+	Version int
+	Lines   []string
+	Deny    bool
+	Imports []scenario.Import // nil for all
 
 	rules   []*rule
 	holders map[netip.Prefix]int
@@ -81,7 +80,7 @@ func (d *daemon) decide(matches func(*rule) bool) *rule {
 		return nil
 	}
 	local := first(d.local)
-	if local != nil && (!local.allow || !d.policy.Document) {
+	if local != nil && !local.allow {
 		return local
 	}
 	return cmp.Or(first(d.policy.rules), local, first(d.strict))

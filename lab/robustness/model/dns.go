@@ -19,6 +19,9 @@ func (m *Model) resolves(f scenario.Flow) Result {
 		}
 		return Result{MustNot, "a strict gateway gives ephemeral members no host names"}
 	case f.Query == scenario.MeshZone:
+		if !f.To.Member() && !m.servesAtAllGateways(f) {
+			return Result{Either, "the ACL withholds the published names, which the source may have fetched earlier"}
+		}
 		return Result{Must, answered}
 	case f.Query == scenario.Withheld, f.Query == scenario.PrivateRecord:
 		return Result{MustNot, "the site withholds the DNS record"}
@@ -41,6 +44,10 @@ func (m *Model) resolves(f scenario.Flow) Result {
 	return result
 }
 
+func (m *Model) servesAtAllGateways(f scenario.Flow) bool {
+	return !slices.ContainsFunc(f.To.Site.Gateways(), func(name string) bool { return m.serves(m.daemons[name], f).Verdict != Must })
+}
+
 // queryOf returns the flow of the DNS queries from an attached peer to its gateway.
 func queryOf(e scenario.Endpoint) scenario.Flow {
 	gateway := e
@@ -50,8 +57,8 @@ func queryOf(e scenario.Endpoint) scenario.Flow {
 }
 
 // serves says whether the ACL of a gateway lets a query through to the site's DNS server. Without a rule for DNS, only a
-// member of another organisation is refused, and only if the rules allow that member nothing but ICMP. With a document,
-// only the rules for that site count.
+// member of another organisation is refused, and only if the rules allow that member nothing but ICMP. Only
+// the rules for that site count.
 func (m *Model) serves(d *daemon, f scenario.Flow) Result {
 	if f.From.SiteName == f.To.SiteName {
 		return Result{Must, answered}
@@ -59,16 +66,16 @@ func (m *Model) serves(d *daemon, f scenario.Flow) Result {
 	p := m.packet(f, queries)
 	p.from.addrs = f.From.Mesh
 	if r := d.decide(func(r *rule) bool { return r.matches(p) }); r != nil {
-		if r.allow && d.policy.Document && slices.Contains(d.local, r) { // a local rule does not exempt from a document
+		if r.allow && slices.Contains(d.local, r) { // a local rule does not exempt from a document
 			return m.serves(&daemon{Endpoint: d.Endpoint, policy: d.policy}, f)
 		}
 		return queryResult(r.allow, r.allow)
 	}
 	wholeSite := func(s selector) bool {
-		return s == selector{} || d.policy.Document && s.site != "" && s.names(p.to)
+		return s == selector{} || s.site != "" && s.names(p.to)
 	}
 	allowsAny := func(isSource func(*rule) bool, atSite func(netip.Prefix) bool) bool {
-		isDestination := func(s selector) bool { return !d.policy.Document || wholeSite(s) || atSite(s.prefix) }
+		isDestination := func(s selector) bool { return wholeSite(s) || atSite(s.prefix) }
 		return p.from.org == p.to.org || d.allows(func(r *rule) bool {
 			if r.allow {
 				return r.scope == inbound && r.protocol != scenario.ICMP && !r.to[0].internet && isSource(r) && slices.ContainsFunc(r.to, isDestination)

@@ -117,19 +117,16 @@ func (m *Model) applyToPolicy(step scenario.Step) {
 		p.Lines = step.Event.Rules
 	case scenario.ApplyDocument:
 		p.Lines = step.Event.Rules
-		p.Document = true
 		p.Deny = step.Event.Deny
 		p.Imports = step.Event.Imports
 	case scenario.ApplyUnconfirmed, scenario.ApplyFile, scenario.ApplyAndKill:
 		m.sites[step.Site.N].confirmed = p
 		p.Lines = step.Event.Rules
-		p.Document = true
 	case scenario.RollBack:
 		m.signed[step.Site.Org()] = m.sites[step.Site.N].confirmed
 		m.CatchUp()
 		return
-	case scenario.AddIssuer:
-		p.Document = true
+	case scenario.AddIssuer: // the file is applied again
 	default:
 		return
 	}

@@ -31,7 +31,7 @@ and bindings. The file has no secrets. Run it on an issuer.`,
 			return err
 		}
 		if closed {
-			file.Document = core.CloseDocument(file.Document) // denies other organisations by default, and limits the imports from them
+			file.DefaultDeny = true
 		}
 		fmt.Fprint(t.cmd.OutOrStdout(), orgfile.Format(file.OrganisationFile, file.Outside))
 		for _, note := range omissions(file.OrganisationFile, members.Members) {
@@ -39,7 +39,7 @@ and bindings. The file has no secrets. Run it on an issuer.`,
 		}
 		return nil
 	})
-	cmd.Flags().BoolVar(&closed, "closed", false, "print the file with the default and the imports of meshd init --closed")
+	cmd.Flags().BoolVar(&closed, "closed", false, "print the file with \"default: deny\"")
 	return cmd
 }
 

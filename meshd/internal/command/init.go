@@ -12,7 +12,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
-const closedHelp = "deny other organisations unless a rule allows them, and import only their private prefixes and .internal domains"
+const closedHelp = "has no effect, because every new organisation is closed"
 
 func newInit() *cobra.Command {
 	var (
@@ -69,7 +69,7 @@ The prefixes are the subnets of the LANs behind this gateway.`,
 	flags.StringVar(&req.Organisation.Name, "org", "", "for a multi-party root CA: `NAME` of this organisation")
 	flags.StringVar(&req.Organisation.SitePrefix, "site-prefix", "", sitePrefixHelp)
 	flags.StringArrayVar(&ranges, "range", nil, "`CIDR` of an address range of the organisation; may be repeated")
-	flags.BoolVar(&req.Closed, "closed", false, closedHelp)
+	flags.Bool("closed", false, closedHelp)
 	flags.BoolVar(&ifMissing, "if-missing", false, "succeed without a change if this machine is that gateway of that mesh already")
 	cmd.MarkFlagsRequiredTogether("authority", "org", "site-prefix", "range")
 	p.addState(cmd)

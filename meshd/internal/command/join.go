@@ -184,14 +184,11 @@ func (f *firstFlags) add(cmd *cobra.Command) {
 	cmd.Flags().StringVar(&f.Site, "site", "", "for a new organisation: name of this `SITE`")
 	cmd.Flags().StringArrayVar(&f.prefixes, "prefix", nil, "for a new organisation: `CIDR` of a LAN of this site; may be repeated")
 	cmd.Flags().StringVar(&f.Gateway, "gateway", "", "for a new organisation: `NAME` of this gateway (default gw-SITE)")
-	cmd.Flags().BoolVar(&f.Closed, "closed", false, "for a new organisation: "+closedHelp)
+	cmd.Flags().Bool("closed", false, closedHelp)
 	cmd.MarkFlagsRequiredTogether("site", "prefix")
 }
 
 func (f *firstFlags) parse() (err error) {
-	if f.Closed && f.Site == "" {
-		return cli.Usage(errors.New("--closed is for the first gateway of a new organisation, together with --site and --prefix; other gateways follow their organisation"))
-	}
 	f.Prefixes, err = parsePrefixes(f.prefixes)
 	return err
 }

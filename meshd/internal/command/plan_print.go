@@ -78,9 +78,6 @@ func (p *organisationPlan) describeMembership() {
 // describeRisks sets p.Warnings.
 func (p *organisationPlan) describeRisks(t *target) {
 	p.Warnings = p.planned.Warnings
-	if p.planned.First && len(t.Self.Issuers) > 1 && len(t.strictGateways()) > 0 {
-		p.Warnings = append(p.Warnings, "strict gateways can refuse the first document from a later issuer, so apply this file on the oldest issuer")
-	}
 	for _, m := range p.planned.RevokedMembers {
 		if m.Issuer && t.mayHaveRootKeyElsewhere() {
 			p.Warnings = append(p.Warnings, m.Gateway+" may have the root CA key, which only meshd recover revokes")

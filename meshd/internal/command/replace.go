@@ -112,12 +112,11 @@ func replacementEffects(t *target, machines []core.Member, policy core.Policy) [
 func (t *target) issuerReplacementEffects(gateway string, policy core.Policy) []string {
 	effects := []string{
 		"The new gateway is not an issuer until: " + addIssuerCommand(t.Status),
-		when(len(policy.Signers) > 0, "The new issuer is not a signer until you run meshd issuer add "+gateway+" on a signer."),
+		"The new issuer is not a signer until you run meshd issuer add " + gateway + " on a signer.",
 		when(isOnlySigner(policy, gateway),
 			"WARNING: only the old "+gateway+" can sign the organisation's document. Before you use this ticket, run there: meshd issuer add "+t.Self.Gateway),
 	}
-	effects = append(effects, t.issuerKeyWarnings("the old "+gateway, slices.Contains(policy.Signers, gateway))...)
-	return append(effects, t.documentWarning(policy, documentFirst))
+	return append(effects, t.issuerKeyWarnings("the old "+gateway)...)
 }
 
 // issuerEffectsOfTicket is for meshd ticket, whose ticket also replaces a member if it has that member's name.

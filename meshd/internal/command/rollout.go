@@ -28,22 +28,16 @@ const (
 // errDiscarded says that a concurrent version from another issuer has replaced the policy that this gateway signed.
 var errDiscarded = errors.New("the change is not in force")
 
-// What the operator does if a strict gateway refuses the signature of this issuer.
-const (
-	repeatOnOldestIssuer = "repeat this command on the oldest issuer"
-	applyOnOldestIssuer  = "run meshd export here, and apply that file on the oldest issuer"
-)
-
 // awaitPolicy waits until every running gateway of the organisation has the policy and the signer list of this gateway.
-// It returns the gateways that lack them and are down. strictFix goes into the hint if a running gateway does not accept them.
-func (t *target) awaitPolicy(strictFix string) (down []string, _ error) {
-	return t.awaitRollout(strictFix, func(_ ctl.Status, p core.Policy) []string { return runningWithout(p) })
+// It returns the gateways that lack them and are down.
+func (t *target) awaitPolicy() (down []string, _ error) {
+	return t.awaitRollout(func(_ ctl.Status, p core.Policy) []string { return runningWithout(p) })
 }
 
 // awaitSignature is awaitPolicy after this gateway has signed a policy. It also waits for the gateways that have the
 // same rules under an earlier signature, and then until all running gateways have installed the rules.
 func (t *target) awaitSignature() (down []string, _ error) {
-	down, err := t.awaitRollout(repeatOnOldestIssuer, withoutSignature)
+	down, err := t.awaitRollout(withoutSignature)
 	if err != nil {
 		return down, err
 	}
@@ -92,8 +86,8 @@ func answering(s ctl.Status, names []string) []string {
 }
 
 // awaitRollout polls the policy for up to rolloutWait, until pending returns no gateway. It returns the gateways that
-// lack the policy and are down. strictFix goes into the hint after a timeout.
-func (t *target) awaitRollout(strictFix string, pending func(ctl.Status, core.Policy) []string) (down []string, _ error) {
+// lack the policy and are down.
+func (t *target) awaitRollout(pending func(ctl.Status, core.Policy) []string) (down []string, _ error) {
 	err := t.await(rolloutWait, func(s ctl.Status) error {
 		p, err := ctl.Policy.Do(t.cmd.Context(), t.client, ctl.None{})
 		down = p.Down
@@ -102,7 +96,7 @@ func (t *target) awaitRollout(strictFix string, pending func(ctl.Status, core.Po
 			return err
 		}
 		return cli.Hint(fmt.Errorf("the change is signed, but these running gateways have not accepted it: %s", strings.Join(running, ", ")),
-			"meshd doctor --all shows why; for a strict gateway, "+strictFix+"; if that issuer is lost or revoked, and after a takeover, set on each of these gateways: policySigners: ["+t.Self.ID+"]")
+			"meshd doctor --all shows why; if these gateways have policySigners, and after a takeover, set on each: policySigners: ["+t.Self.ID+"]")
 	})
 	return down, err
 }

@@ -30,7 +30,7 @@ func printTicket(cmd *cobra.Command, t ctl.Ticket) error {
 	next := "on the other gateway: meshd join -" + start
 	if prefix, _ := cmd.Flags().GetString("site-prefix"); prefix != "" {
 		who = "organisation " + t.Site
-		next = "on its first gateway: meshd join - --closed --site " + prefix + "NAME --prefix CIDR" + start
+		next = "on its first gateway: meshd join - --site " + prefix + "NAME --prefix CIDR" + start
 	}
 	uses := "one use"
 	if t.Uses != 0 {

@@ -102,6 +102,12 @@ func checkStart(t *testing.T, recorded meshdstate.Gateway, dir string, store cor
 	for _, path := range slices.Sorted(maps.Keys(recorded.Answers)) {
 		var then any
 		recorded.Answer(t, path, &then)
+		if fields, ok := then.(map[string]any); ok && importedEverything(t, recorded) {
+			// An issuer signs such a policy again, with a list of imports. The tests of package core check that list.
+			delete(fields, "imports")
+			delete(fields, "time")
+			delete(fields, "by")
+		}
 		if lost := missing(path, then, socket.get(t, path)); lost != "" {
 			t.Error(lost)
 		}
@@ -113,6 +119,15 @@ func checkStart(t *testing.T, recorded meshdstate.Gateway, dir string, store cor
 	}
 	checkRevocations(t, recorded, g.mesh)
 	checkHistory(t, recorded, g.mesh)
+}
+
+// importedEverything reports whether the recorded gateway had no document, or a document without a list of imports.
+func importedEverything(t *testing.T, recorded meshdstate.Gateway) bool {
+	var document core.Document
+	if recorded.Answers["/v1/document"] != nil {
+		recorded.Answer(t, "/v1/document", &document)
+	}
+	return document.Imports == nil
 }
 
 // openRecorded opens a gateway without its interfaces, which need root. Package attach tests the files of those.
@@ -173,9 +188,8 @@ func checkHistory(t *testing.T, recorded meshdstate.Gateway, mesh *core.Mesh) {
 	}
 	var then core.OrganisationFile
 	recorded.Answer(t, "/v1/file", &then)
-	version, _, _ := strings.Cut(then.Base, "-")
-	if now, err := mesh.Trust().ExportFile(t.Context()); err != nil || !strings.HasPrefix(now.Base, version+"-") {
-		t.Errorf("base of the organisation file %q, %v; want the version of %q", now.Base, err, then.Base)
+	if plan, err := mesh.Trust().PlanFile(t.Context(), then, core.FileOptions{}); err != nil || len(plan.Reversals) > 0 {
+		t.Errorf("the organisation file would undo %q, %v", plan.Reversals, err)
 	}
 }
 

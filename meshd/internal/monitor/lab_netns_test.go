@@ -104,6 +104,10 @@ func TestListenerIsReadOnlyAndRefusesOtherOrganisations(t *testing.T) {
 	ticket := run("gw-zurich", "ticket", "--org", "uni", "--site-prefix", "uni-", "--prefix", "10.0.3.0/24")
 	run("gw-uni-lagos", "join", "--site", "uni-lagos", "--prefix", "10.0.3.0/24", ticket)
 	must(t, w.Run(ctx, "gw-uni-lagos"))
+	// With this rule, it is the page that refuses the other organisation, and not the ACL.
+	must(t, w.World().Host("gw-zurich").WriteFile("acl", []byte("allow from org:uni to any\n"), 0o600))
+	_, errACL := w.Meshd(ctx, "gw-zurich", "policy", "set", "acl", "--yes")
+	must(t, errACL)
 
 	url := overlayURL(t, w, "gw-zurich")
 	for _, c := range []struct{ from, method, host, want string }{

@@ -9,8 +9,7 @@
 //   - sites, with their gateways and pools. A pool is a prefix of which each joining member gets one address.
 //   - the base: a comment that names the version of the organisation at the export.
 //
-// A missing list and an empty list differ. For example, a file without imports uses all prefixes, and "imports: []" uses
-// none. So nil stands for a missing key, and an empty slice for an empty list.
+// A file without the key sites says nothing about the members. So nil stands for that missing key, and an empty slice for an empty list.
 package orgfile
 
 import (
@@ -103,7 +102,7 @@ func (p *parser) file(f *File, root *yaml.Node) {
 		yamldoc.Required("issuers", `"issuers:" with a list of gateways`, list(p, &f.Issuers, maxEntries, p.issuer)),
 		yamldoc.Required("default", `"default: deny" or "default: allow"`, yamldoc.Choice(&p.Reader, &f.DefaultDeny, Verdict, true, false)),
 		yamldoc.Optional("imports", func(n *yaml.Node, field string) {
-			f.Imports = append([]core.Import{}, conf.ReadImports(&p.Reader, n, field)...) // not nil, which means that the key is missing
+			f.Imports = conf.ReadImports(&p.Reader, n, field)
 		}),
 		yamldoc.Optional("acl", func(n *yaml.Node, field string) {
 			f.ACL, _ = p.Scalar(n, field, `"acl: |" and the rules in the next lines`)

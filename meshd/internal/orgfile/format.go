@@ -56,9 +56,6 @@ func writeList[T any](b *strings.Builder, key string, entries []T, format func(T
 
 // FormatImports returns the lines of the key imports.
 func FormatImports(imports []core.Import) string {
-	if imports == nil {
-		return ""
-	}
 	if len(imports) == 0 {
 		return "imports: []\n"
 	}

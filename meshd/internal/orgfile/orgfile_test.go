@@ -29,7 +29,7 @@ func TestExportedFileReadsBack(t *testing.T) {
 			f.Sites = append(f.Sites, site)
 		}
 		f.Base = []string{"", "1767430800-3f6c1d0a"}[r.IntN(2)]
-		f.Imports = [][]core.Import{nil, {}, {{Domain: "a.test", From: "10"}}}[r.IntN(3)]
+		f.Imports = [][]core.Import{nil, {{Domain: "a.test", From: "10"}}}[r.IntN(2)]
 		for range r.IntN(5) {
 			f.ACL += []string{"\n", " ", "\t", "\r\n", "# é", "deny from any to any", BaseLine("1-00000000")}[r.IntN(7)]
 		}

@@ -12,9 +12,6 @@ type keyRevocation struct {
 	of   *member
 }
 
-// Applies records that an issuer begins to apply a document.
-func (o *Oracle) Applies() { o.hasDocument = true }
-
 // HasHeardAll reports whether an issuer is connected with another issuer, and knows all that the other issuer knows. Only
 // then does the revocation of the other issuer's key lose nothing.
 func (o *Oracle) HasHeardAll(at, of int) bool {
@@ -48,9 +45,6 @@ func (o *Oracle) wrongSigners(now time.Time, m *member, known knowledge) string 
 
 // signerBytes is what the signer list may take: three versions for each key, each with all keys and members.
 func (o *Oracle) signerBytes() int {
-	if !o.hasDocument && len(o.revokedKeys) == 0 {
-		return 0
-	}
 	keys := 0
 	for _, m := range o.members {
 		if m.issued {

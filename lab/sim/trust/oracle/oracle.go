@@ -53,7 +53,6 @@ type Oracle struct {
 	partner    *partner       // nil: the mesh has one organisation
 	acls       map[string]acl // by text
 
-	hasDocument bool
 	revokedKeys []keyRevocation
 }
 

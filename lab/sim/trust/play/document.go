@@ -10,24 +10,27 @@ import (
 
 // apply signs a document with a new ACL, and with all issuers as its signers.
 func (w *world) apply(m *machine) error {
-	w.oracle.Applies()
-	return w.signACL(m, func(ctx context.Context, g *core.Mesh, text string) error {
-		document, err := g.Trust().Document(ctx)
-		if err != nil {
-			return err
-		}
-		document.ACL, document.DefaultDeny = text, true
-		for _, name := range g.Status().Self.Issuers {
-			document.Issuers = append(document.Issuers, core.Signer{Gateway: name})
-		}
-		file := core.OrganisationFile{Document: document}
-		plan, err := g.Trust().PlanFile(ctx, file, core.FileOptions{})
-		if err != nil {
-			return err
-		}
-		_, err = g.Trust().ApplyFile(ctx, file, core.FileOptions{Reviewed: plan.ID})
+	return w.signACL(m, applyDocument)
+}
+
+// applyDocument applies a document that imports the range of the second organisation.
+func applyDocument(ctx context.Context, g *core.Mesh, acl string) error {
+	document, err := g.Trust().Document(ctx)
+	if err != nil {
 		return err
-	})
+	}
+	document.ACL = acl
+	document.Imports = []core.Import{{Prefix: schedule.Prefix(schedule.PartnerPrefix)}}
+	for _, name := range g.Status().Self.Issuers {
+		document.Issuers = append(document.Issuers, core.Signer{Gateway: name})
+	}
+	file := core.OrganisationFile{Document: document}
+	plan, err := g.Trust().PlanFile(ctx, file, core.FileOptions{})
+	if err != nil {
+		return err
+	}
+	_, err = g.Trust().ApplyFile(ctx, file, core.FileOptions{Reviewed: plan.ID})
+	return err
 }
 
 // revokeIssuer is meshd remove --stolen for an issuer whose machine is gone.

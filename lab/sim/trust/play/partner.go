@@ -31,8 +31,14 @@ func (w *world) delegate(at *machine) error {
 	return err
 }
 
+// setACL signs new rules. An issuer that lacks the current policy does not know the imports, so its operator applies the file.
 func (w *world) setACL(m *machine) error {
-	return w.signACL(m, func(_ context.Context, g *core.Mesh, text string) error { return g.Trust().SetPolicy(text) })
+	return w.signACL(m, func(ctx context.Context, g *core.Mesh, text string) error {
+		if g.Trust().Policy().Missing != "" {
+			return applyDocument(ctx, g, text)
+		}
+		return g.Trust().SetPolicy(text)
+	})
 }
 
 // signACL signs an ACL whose text no other ACL has.

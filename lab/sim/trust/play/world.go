@@ -96,7 +96,10 @@ func (w *world) found() error {
 	}
 	m.name, w.secret = name, r.Recovery
 	w.oracle = oracle.New(oracle.Identity{ID: r.GatewayID.String(), Name: r.Gateway, Site: r.Site, Prefixes: prefixes})
-	return w.start(m)
+	if err := w.start(m); err != nil {
+		return err
+	}
+	return w.command(m, func(ctx context.Context, g *core.Mesh) error { return applyDocument(ctx, g, "") })
 }
 
 // machine returns the machine with a number; at first it has an empty disk.

@@ -1,9 +1,7 @@
 package acl
 
 import (
-	"context"
 	"errors"
-	"fmt"
 	"net/netip"
 	"slices"
 	"sync"
@@ -21,7 +19,6 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
-	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 var errOtherOrganisation = errors.New("that is the policy of another organisation")
@@ -93,39 +90,6 @@ func New(cfg Config) *Service {
 
 // Trigger reports that a peer may have a newer ACL, or that this gateway's certificate has changed.
 func (s *Service) Trigger() { s.trigger.Fire() }
-
-// Set signs a new ACL and puts it into effect. Only an issuer can call Set. If confirmWithin is not zero, the issuer
-// rolls the ACL back unless Confirm is called within that time.
-func (s *Service) Set(text string, confirmWithin time.Duration) error {
-	defer s.cfg.Membership.HoldKeys()() // The lock also ensures that concurrent calls sign versions with increasing times.
-	if err := s.checkSigner(); err != nil {
-		return err
-	}
-	if err := s.cfg.Policies.Missing(); err != nil && s.cfg.Signers.Own().HasDocument() {
-		return fmt.Errorf("the default and the imports here may be outdated, so use meshd apply: %w", err)
-	}
-	if err := s.cfg.Registry.CheckReleases(s.cfg.Registry.SameOrganisation); err != nil {
-		return err
-	}
-	signed, _, err := s.check(context.Background(), meshtypes.FileSource{File: "policy", ACLLine: 1}, text, s.cfg.Policies.Boundary(), nil)
-	if err != nil {
-		return err
-	}
-	return s.replace(signed, confirmWithin)
-}
-
-// replace signs the result of check as the latest policy. The caller holds the keys.
-func (s *Service) replace(signed string, confirmWithin time.Duration) error {
-	if err := s.checkNotApplying(); err != nil {
-		return err
-	}
-	defer s.changes.trigger.Fire() // a later policy ends a trial
-	next := s.nextPolicy(signed, nil)
-	if confirmWithin != 0 {
-		return s.signOnTrial(next, confirmWithin)
-	}
-	return s.sign(next, s.cfg.Policies.OfferOwn)
-}
 
 // nextPolicy returns the unsigned next policy, whose text is a result of check.
 //

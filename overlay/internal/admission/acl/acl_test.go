@@ -166,8 +166,9 @@ func TestCheckNamesTheLineOfErrorsAndUnknownNames(t *testing.T) {
 	l := peerstest.New()
 	l.Add(l.CA.Gateway("gw-two", "two").Record())
 	s, _ := newService(t, l, peerapitest.Network{})
-	warnings, err := s.Check(t.Context(), "f", "allow from site:two to any\nallow from site:tow to any\nallow from any to site:six\n")
-	if err != nil || len(warnings) != 3 || !strings.HasPrefix(warnings[2], "f: no rule denies") || !strings.HasPrefix(warnings[0], "f:2: ") || !strings.HasPrefix(warnings[1], "f:3: ") {
+	warnings, err := s.Check(t.Context(), "f",
+		"allow from site:two to any\nallow from site:tow to any\nallow from any to site:six\ndeny from any to any")
+	if err != nil || len(warnings) != 2 || !strings.HasPrefix(warnings[0], "f:2: ") || !strings.HasPrefix(warnings[1], "f:3: ") {
 		t.Errorf("got %q, %v", warnings, err)
 	}
 	if _, err := s.Check(t.Context(), "f", "\npermit all"); err == nil || !strings.HasPrefix(err.Error(), "f:2") {

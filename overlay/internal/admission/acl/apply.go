@@ -1,7 +1,9 @@
 package acl
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 	"time"
@@ -36,6 +38,37 @@ func (s *Service) ApplyFile(ctx context.Context, f meshtypes.OrganisationFile, o
 	return plan, nil
 }
 
+// setTimeout bounds Set, which waits for an earlier transaction and for its own.
+const setTimeout = 2 * overdueAfter
+
+// Set applies the present document with another ACL, and returns once that ACL is in effect here. It signs a new policy even
+// if the ACL is unchanged. If confirmWithin is not zero, the issuer rolls the ACL back unless Confirm is called within that time.
+func (s *Service) Set(text string, confirmWithin time.Duration) error {
+	ctx, cancel := context.WithTimeout(context.Background(), setTimeout)
+	defer cancel()
+	if err := s.checkSigner(); err != nil {
+		return err
+	}
+	issuer, err := s.settledIssuer(ctx)
+	if err != nil {
+		return err
+	}
+	opts := meshtypes.FileOptions{Source: meshtypes.FileSource{File: "policy", ACLLine: 1}, ConfirmWithin: confirmWithin}
+	t, err := s.commitACL(ctx, issuer, text, opts)
+	if err != nil {
+		return err
+	}
+	select {
+	case <-t.signed:
+		return t.failure
+	case <-s.cfg.Stopped:
+		return loop.Closed(s.cfg.Stopped)
+	case <-ctx.Done():
+		waits, _ := s.progress()
+		return errors.New("the policy is committed, and the issuer waits for " + waits)
+	}
+}
+
 // commitFile plans a file, stores the plan as a transaction, and wakes RunChanges.
 //
 // It refuses a stale file, which would undo a change that was made since the file's base.
@@ -63,21 +96,48 @@ func (s *Service) commitFile(
 	case needsReview && opts.Reviewed != plan.ID:
 		return plan, nil, ErrNotReviewed
 	}
+	t, err := s.commit(ctx, issuer, plan, opts)
+	return plan, t, err
+}
+
+// commitACL is commitFile for the present document with another ACL. Such a file cannot be stale, and needs no consent.
+func (s *Service) commitACL(ctx context.Context, issuer *ca.Issuer, text string, opts meshtypes.FileOptions) (*transaction, error) {
+	defer s.cfg.Membership.HoldKeys()()
+	if err := cmp.Or(s.checkNotApplying(), s.checkCanSet()); err != nil {
+		return nil, err
+	}
+	seen, err := s.observe(issuer, s.pendingAuthor())
+	if err != nil {
+		return nil, err
+	}
+	plan, err := s.planFile(ctx, issuer, seen, meshtypes.OrganisationFile{Document: s.documentWith(text)}, opts)
+	if err == nil && opts.ConfirmWithin > 0 {
+		err = s.checkTrial()
+	}
+	if err != nil {
+		return nil, err
+	}
+	plan.Signs = true
+	return s.commit(ctx, issuer, plan, opts)
+}
+
+// commit stores a plan as a transaction, and wakes RunChanges. The caller holds the keys.
+func (s *Service) commit(ctx context.Context, issuer *ca.Issuer, plan FilePlan, opts meshtypes.FileOptions) (*transaction, error) {
 	t, err := s.newTransaction(issuer, plan, opts)
 	if err != nil {
-		return plan, nil, err
+		return nil, err
 	}
 	if err := ctx.Err(); err != nil { // The request has ended, so the operator would never see the new tickets.
-		return plan, nil, err
+		return nil, err
 	}
 	if err := state.SaveJSON(s.cfg.Self.Store, fileTransaction, t); err != nil {
-		return plan, nil, err
+		return nil, err
 	}
 	if s.transaction() != nil {
 		s.auditAbandoned("a later file")
 	}
 	s.begin(t)
-	return plan, t, nil
+	return t, nil
 }
 
 // newTransaction turns a plan into a transaction. If the plan has a new policy, newTransaction signs that policy, but does not

@@ -128,22 +128,20 @@ func (s *Service) newMember(m meshtypes.DeclaredMember) policy.Member {
 	}
 }
 
-// withBoundary gives the members the default verdict of a document. boundary may be nil.
+// withBoundary gives the members the default verdict of a document.
 func withBoundary(m policy.Mesh, boundary *policy.Boundary) policy.Mesh {
 	m.Members = slices.Clone(m.Members)
 	for i, member := range m.Members {
 		m.Members[i].Default = append(boundary.Rules(m.Organisation), member.Default...)
-		m.Members[i].HasDocument = boundary != nil
 	}
 	return m
 }
 
 // stateOf returns the state before or after a change, as an argument for policy.Diff.
 // rules must already end with the default verdict of the boundary, so the members do not get that verdict again.
-// They get an empty boundary, which only marks them as having a document.
 func stateOf(m policy.Mesh, rules []policy.Rule, boundary *policy.Boundary) policy.State {
 	if boundary == nil {
 		return policy.State{Mesh: m, Rules: rules}
 	}
-	return policy.State{Mesh: withBoundary(m, new(policy.Boundary)), Rules: rules, Imports: boundary.Imports}
+	return policy.State{Mesh: m, Rules: rules, Imports: boundary.Imports}
 }

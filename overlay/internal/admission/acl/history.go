@@ -31,20 +31,9 @@ type observation struct {
 func (s *Service) observe(issuer *ca.Issuer, author declared.Author) (observation, error) {
 	seen := observation{present: meshtypes.OrganisationFile{Document: s.document(), Sites: issuer.Sites()}, history: issuer.History()}
 	if s.cfg.Policies.Missing() == nil {
-		seen.history = seen.history.Observe(s.trackedState(seen.present).Lines(), author, s.cfg.Self.Now())
+		seen.history = seen.history.Observe(Declared(seen.present).Lines(), author, s.cfg.Self.Now())
 	}
 	return seen, s.cfg.Membership.SaveHistory(issuer, seen.history)
-}
-
-// trackedState returns the present state as the history records it. For an organisation without a document, the history
-// always records the default allow, although the export says deny while all gateways are strict.
-// The reason is that strict is a local setting, so the exported default can change with every join.
-func (s *Service) trackedState(present meshtypes.OrganisationFile) declared.Organisation {
-	o := Declared(present)
-	if s.cfg.Policies.Current().Boundary == nil {
-		o.Boundary.Deny = false
-	}
-	return o
 }
 
 // recordHistory is observe for a caller that only needs the history stored.
@@ -69,7 +58,7 @@ func (s *Service) compareWithHistory(
 		return err
 	}
 	present, history := seen.present, seen.history
-	changes := declared.Changes(s.trackedState(present), Declared(f))
+	changes := declared.Changes(Declared(present), Declared(f))
 	plan.Base = declared.Base{Version: history.Version, Export: cmp.Or(fileBase.Export, declared.NewBase(0).Export)}
 	plan.author = declared.Author{
 		Copy:   declared.Copy{Export: fileBase.Export, Name: boundedName(opts.Copy)},

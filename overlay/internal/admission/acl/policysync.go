@@ -24,6 +24,8 @@ const (
 	syncPause = 200 * time.Millisecond
 	// fetchTries is how many peers one pass asks, because a peer may advertise a version that it does not have.
 	fetchTries = 3
+	// firstFetch is how long a new member waits for its first policy without a warning. Every member begins without a policy.
+	firstFetch = 3 * time.Second
 )
 
 // Run fetches the signer lists and the ACL from peers whose records advertise newer versions, until ctx ends.
@@ -47,14 +49,20 @@ func (s *Service) Run(ctx context.Context) error {
 		if err != nil && time.Since(triggered) < policydb.Transit {
 			backoff = time.Second
 		}
+		s.cfg.Report.Scope("upgrade").WarnIf(check.Policy, "this organisation is open to all others until it has a document", s.upgrade(ctx))
 		s.cfg.Report.WarnIf(check.Policy, "the policy here may not be the newest", err)
 		s.cfg.Report.WarnIf(check.PolicySigners, "the ACL does not follow the list of its signers", s.cfg.Policies.CheckSigners())
 		s.warnOfSigners()
 		s.changes.trigger.Fire() // a fetched policy ends a trial
 		s.cfg.Report.WarnIf(check.LocalRules, "a rule in acl has no effect", s.checkLocal())
 		missing := s.cfg.Policies.Missing()
+		warning := missing
+		if s.cfg.Policies.Current().Raw == nil && time.Since(s.changes.started) < firstFetch {
+			warning = nil
+			backoff = time.Second
+		}
 		s.cfg.Report.WarnIf(check.PolicyMissing, "all new connections from the mesh are denied until this gateway has the current policy "+
-			"(bring back a gateway that has it, or run meshd policy set on an issuer that this gateway accepts)", missing)
+			"(bring back a gateway that has it, or run meshd policy set on an issuer that this gateway accepts)", warning)
 		if mustDeny := missing != nil; mustDeny != denying {
 			denying = mustDeny
 			s.cfg.Reconciler.Trigger()

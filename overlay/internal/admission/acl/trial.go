@@ -127,21 +127,6 @@ func (s *Service) nextTrial(next trust.Policy, within time.Duration) trial {
 	return t
 }
 
-// signOnTrial signs an ACL that the issuer rolls back to the last confirmed ACL unless Confirm is called in time.
-func (s *Service) signOnTrial(next trust.Policy, within time.Duration) error {
-	if err := s.checkTrial(); err != nil {
-		return err
-	}
-	before, _ := s.openTrial()
-	if err := s.saveTrial(s.nextTrial(next, within)); err != nil {
-		return err
-	}
-	if err := s.sign(next, s.cfg.Policies.OfferOwn); err != nil {
-		return errors.Join(err, s.saveTrial(before))
-	}
-	return nil
-}
-
 // appointTimeout bounds the appointments that follow a confirmation.
 const appointTimeout = 10 * time.Second
 

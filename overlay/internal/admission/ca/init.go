@@ -140,11 +140,9 @@ func CertifyFirst(
 	if err != nil {
 		return nil, nil, err
 	}
-	var document []state.File
-	if f.Closed {
-		if document, err = i.closedDocument(firstName(f), now); err != nil {
-			return nil, nil, err
-		}
+	document, err := i.closedDocument(chain.Certificate.Gateway, now)
+	if err != nil {
+		return nil, nil, err
 	}
 	return chain.Certificate, append(slices.Concat(keys.Files(), document),
 		state.KeyFile(state.FileIssuer, key.Seed()),

@@ -19,10 +19,18 @@ import (
 // maxKept bounds how many certificates the key revocations of a signer list keep valid, so that the signed list fits its size limit.
 const maxKept = 2560
 
-// SignSigners signs the organisation's signer list with further entries.
+// SignSigners signs the organisation's signer list with further entries. A stolen key may have filled the list up to the size
+// limit of a version. Versions merge by union, so the result then has only the further entries.
 func (i *Issuer) SignSigners(more trust.SignerList) ([]byte, error) {
-	list := i.cfg.Signers.Own().Merge(more)
-	return trust.SignerVersion{Delegation: i.delegation, List: list}.Sign(i.cfg.Root.ID(), i.key)
+	sign := func(list trust.SignerList) ([]byte, error) {
+		return trust.SignerVersion{Delegation: i.delegation, List: list.Merge(more)}.Sign(i.cfg.Root.ID(), i.key)
+	}
+	own := i.cfg.Signers.Own()
+	raw, err := sign(own)
+	if signer, listed := own.Signer(i.delegation.IssuingKey()); err != nil && listed {
+		return sign(trust.SignerList{Signers: []trust.Signer{signer}})
+	}
+	return raw, err
 }
 
 // KeyRevocations returns the revocations of some issuing keys. Each revocation keeps the certificates that its key has

@@ -112,7 +112,7 @@ func checkFirstGateway(t *trust.Ticket, first meshtypes.FirstGateway) error {
 		return errors.New("join: empty ticket")
 	case t.SitePrefix != "":
 		return ca.CheckFirst(first, t.Root, meshtypes.Organisation{Name: t.Site, SitePrefix: t.SitePrefix, Ranges: t.Prefixes})
-	case first.Site != "" || first.Gateway != "" || len(first.Prefixes) > 0 || first.Closed:
+	case first.Site != "" || first.Gateway != "" || len(first.Prefixes) > 0:
 		return errors.New("join: this ticket names site, gateway and prefixes itself")
 	}
 	return nil

@@ -72,6 +72,11 @@ func Compare(ctx context.Context, before, after Organisation, beforeSource, afte
 		return out, fmt.Errorf("%s: the file has no %s: correct the name or delete its rules, or write site:ORGANISATION/NAME for a site of another organisation",
 			afterSource.File, strings.Join(unknown, ", "))
 	}
+	if after.ACL != before.ACL {
+		if err := next.CheckAllowRules(nextMesh); err != nil {
+			return out, err
+		}
+	}
 	skipped := dropUndecidableTests(next, nextMesh)
 	warnings, err := next.Check(ctx, nextMesh)
 	if err != nil {
@@ -100,7 +105,6 @@ func (o Organisation) mesh(others []policy.Member) policy.Mesh {
 	m := policy.Mesh{Organisation: o.Name, Internet: site.Internet, Members: slices.Clone(others)}
 	add := func(member policy.Member) {
 		member.Default = o.Boundary.Rules(o.Name)
-		member.HasDocument = true // the member's rules come from an organisation file
 		m.Members = append(m.Members, member)
 	}
 	for _, s := range o.Sites {

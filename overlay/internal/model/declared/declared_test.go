@@ -136,7 +136,7 @@ func TestFileFromBeforeTheHistoryIsStale(t *testing.T) {
 	for i := range maxEntries + 1 {
 		h = h.Observe(withRules([]string{fmt.Sprint(i)}).Lines(), Author{}, now)
 	}
-	restores := []Change{{Added, withRules([]string{"old"}).Lines()[2]}}
+	restores := []Change{{Added, withRules([]string{"old"}).Lines()[1]}}
 	if len(h.Reversals(restores, Author{}, base)) != 1 || h.Reversals(restores, Author{}, h.Version) != nil {
 		t.Error("only the old base must be refused")
 	}

@@ -57,9 +57,6 @@ func (o Organisation) Lines() (lines []Line) {
 	} else {
 		add("", "default: allow")
 	}
-	if o.Boundary.Imports == nil {
-		add("", "import everything")
-	}
 	for _, i := range o.Boundary.Imports {
 		// PREFIX@ORGANISATION becomes "PREFIX from ORGANISATION".
 		add("", "import", strings.Replace(strings.TrimSuffix(policy.FormatImport(i), "@"), "@", " from ", 1))

@@ -74,6 +74,8 @@ func (f ImportFilter) refusal(org string, p netip.Prefix) string {
 	switch {
 	case !f.declares(org, p):
 		return "not within the imports of the organisation"
+	case f.capturesResolver(org, p):
+		return fmt.Sprintf("it %s, and no entry of the imports has it together with its organisation", f.Risk(p))
 	case f.Strict && !delegated && f.Risk(p) != "":
 		return fmt.Sprintf("it %s, which strict imports only with an accept list", f.Risk(p))
 	case len(f.Accept) == 0 || f.inAcceptList(org, p):
@@ -82,6 +84,17 @@ func (f ImportFilter) refusal(org string, p netip.Prefix) string {
 		return "the accept list has it only from another organisation"
 	}
 	return "not within the accept list"
+}
+
+// capturesResolver reports whether a route of another organisation contains a DNS server of this host, although the
+// operator has not chosen that organisation for it. An entry for any organisation is no such choice.
+func (f ImportFilter) capturesResolver(org string, p netip.Prefix) bool {
+	if f.Declared == nil || org == f.Organisation || len(f.Accept) > 0 || !slices.ContainsFunc(f.Resolvers, p.Contains) {
+		return false
+	}
+	return !slices.ContainsFunc(f.Declared, func(i meshtypes.Import) bool {
+		return i.From != "" && within(p, i.Prefix) && f.appliesTo(i, org)
+	})
 }
 
 // inAcceptList reports whether an entry of the accept list covers a route of an organisation.

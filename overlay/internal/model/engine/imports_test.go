@@ -21,6 +21,12 @@ func TestImportFilterDecidesByPrefixOrganisationAndRisk(t *testing.T) {
 		"default":                   {ImportFilter{Resolvers: resolvers}, true, "[10.1.0.0/16 10.20.0.0/16 198.51.100.0/24]"},
 		"strict refuses public":     {ImportFilter{Strict: true}, true, "[10.1.0.0/16 10.20.0.0/16]"},
 		"strict refuses a resolver": {ImportFilter{Strict: true, Resolvers: resolvers}, true, "[10.20.0.0/16]"},
+		"an import from anywhere leaves out a resolver": {ImportFilter{
+			Organisation: "own", Resolvers: resolvers, Declared: []meshtypes.Import{from("10.0.0.0/8", "")},
+		}, true, "[10.20.0.0/16]"},
+		"an import from its organisation is consent": {ImportFilter{
+			Organisation: "own", Founder: "lab", Resolvers: resolvers, Declared: []meshtypes.Import{from("10.1.0.0/16", "lab")},
+		}, true, "[10.1.0.0/16]"},
 		"accept is consent": {ImportFilter{
 			Strict: true, Resolvers: resolvers, Accept: []meshtypes.Import{from("10.1.0.0/16", ""), from("198.51.100.0/24", "")},
 		}, true, "[10.1.0.0/16 198.51.100.0/24]"},

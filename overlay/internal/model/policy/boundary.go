@@ -7,7 +7,6 @@ import (
 	"net/netip"
 	"strings"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/wire"
 	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
@@ -21,7 +20,7 @@ import (
 //	deny from any to any
 type Boundary struct {
 	Deny    bool               // other organisations are denied if no rule matches
-	Imports []meshtypes.Import // the prefixes and domains that are accepted from other organisations; nil means all, and empty means none
+	Imports []meshtypes.Import // the prefixes and domains that are accepted from other organisations; nil, in a stored policy, means all
 }
 
 // FormatImport returns an entry as the signed policy has it, such as 10.10.0.0/16@eth.
@@ -132,13 +131,5 @@ func (b *Boundary) String() string {
 	return fmt.Sprintf("default %s, imports %v", verdict, imports)
 }
 
-// Closed returns the Boundary with which an organisation can begin safely. It denies other organisations, and imports neither
-// their public prefixes nor their public domains, with which they could capture traffic for the internet.
-func Closed() Boundary {
-	b := Boundary{Deny: true}
-	for _, p := range site.Private {
-		b.Imports = append(b.Imports, meshtypes.Import{Prefix: p})
-	}
-	b.Imports = append(b.Imports, meshtypes.Import{Domain: "internal"}) // reserved for private use by ICANN Board Resolution 2024.07.29.06
-	return b
-}
+// Closed returns the Boundary with which every organisation begins. It denies other organisations, and imports nothing.
+func Closed() Boundary { return Boundary{Deny: true, Imports: []meshtypes.Import{}} }

@@ -58,7 +58,6 @@ func TestNarrowedRulesAllowWhatBothListsAllow(t *testing.T) {
 			t.Fatalf("%v is allowed: %t; local %v, signed %v", flow, got, local, signed)
 		}
 		at := members[0]
-		at.HasDocument = true
 		if r.IntN(2) == 0 {
 			local = append(local, Rule{Allow: true, To: Who{DNS: true}})
 		}
@@ -123,10 +122,8 @@ func TestDocumentDecidesQueriesForEachSite(t *testing.T) {
 	} {
 		rules, _ := Parse("", text)
 		members := threeSites()
-		without := MatchQuery(members[0], rules, members[2]).Allow
-		members[0].HasDocument = true
-		if with := MatchQuery(members[0], rules, members[2]).Allow; with != want || !without {
-			t.Errorf("%q: allowed with a document %t, and without %t", text, with, without)
+		if got := MatchQuery(members[0], rules, members[2]).Allow; got != want {
+			t.Errorf("%q: allowed %t", text, got)
 		}
 	}
 	mesh := Mesh{Organisation: "uni", Members: threeSites()}

@@ -12,8 +12,7 @@ import (
 //
 // Normally the gateway of the destination applies a rule. But other sites learn late which certificate has an address,
 // so they may apply a rule for cert:SITE/NAME to the wrong client. The client's own gateway therefore applies the signed
-// rules in advance, as the peers of its organisation would. It leaves the decision to a peer that has HasLocalAllow,
-// because a local rule of that peer may allow what the signed rules deny.
+// rules in advance, as the peers of its organisation would.
 //
 // The result is nil unless a rule has a certificate of self's site as its source, and a rule denies.
 func ClientsAt(self Member, sources []netip.Prefix, signed []Rule, peers []Member) *Filter {
@@ -57,7 +56,7 @@ func ClientsAt(self Member, sources []netip.Prefix, signed []Rule, peers []Membe
 	return f
 }
 
-// receiversOf returns the peers that decide by the signed rules of an organisation alone. In each result, Prefixes has
+// receiversOf returns the peers of an organisation. In each result, Prefixes has
 // the destinations that are routed to that peer. These are the peer's prefixes and the part of the internet for which
 // the peer is the exit, less any longer prefix of any peer, because the longest prefix wins.
 func receiversOf(organisation string, peers []Member) (receivers []Member) {
@@ -67,7 +66,7 @@ func receiversOf(organisation string, peers []Member) (receivers []Member) {
 	}
 	all = cidr.Sorted(all)
 	for _, peer := range peers {
-		if peer.Organisation != organisation || peer.HasLocalAllow {
+		if peer.Organisation != organisation {
 			continue
 		}
 		var routed []netip.Prefix

@@ -20,7 +20,7 @@ func TestGatewayOfAClientGivesTheVerdictOfTheDestination(t *testing.T) {
 	peers := []Member{
 		{Organisation: "planet", Site: "lima", Prefixes: list("192.168.0.0/16"), Internet: site.Internet},
 		{Organisation: "planet", Site: "oslo", Prefixes: list("192.168.3.0/24")},
-		{Organisation: "planet", Site: "rome", Prefixes: list("192.168.4.0/24"), HasLocalAllow: true},
+		{Organisation: "planet", Site: "rome", Prefixes: list("192.168.4.0/24")},
 		{Organisation: "uni", Site: "kyoto", Prefixes: list("192.168.5.0/24")},
 	}
 	exit := peers[0]
@@ -45,7 +45,7 @@ func TestGatewayOfAClientGivesTheVerdictOfTheDestination(t *testing.T) {
 		f := ClientsAt(hq, pool, rules, peers)
 		for to, receiver := range receivers {
 			flow := Flow{From: netip.MustParseAddr(pick("10.8.0.2", "10.8.0.3")), To: netip.MustParseAddr(to), Protocol: TCP, Port: 22}
-			decidesAlone := receiver.HasLocalAllow || receiver.Organisation != hq.Organisation
+			decidesAlone := receiver.Organisation != hq.Organisation
 			want := decidesAlone || At(receiver, rules, []Member{hq}).Admits(flow)
 			if got := f == nil || f.Admits(flow); got != want {
 				t.Fatalf("%q: %+v is allowed: %v, want %v", lines, flow, got, want)

@@ -9,8 +9,7 @@ import "slices"
 //  2. The first matching rule with the destination dns decides.
 //  3. A member of the same organisation may query.
 //  4. For another organisation, queries follow the rules for connections. The first rule decides that either allows
-//     the member more than ICMP, or denies the member everything. If the rules are those of a document, only the rules
-//     for this site count. Otherwise a rule that allows connections to any other site allows the query too.
+//     the member more than ICMP, or denies the member everything. Only the rules for this site count.
 //  5. The query is allowed, by a rule without a text.
 func MatchQuery(at Member, rules []Rule, from Member) Rule {
 	if from.Organisation == at.Organisation && from.Site == at.Site {
@@ -28,11 +27,11 @@ func MatchQuery(at Member, rules []Rule, from Member) Rule {
 		if !r.Inbound() || r.To.Internet || !from.is(r.From) || !from.holds(r.From.Holder) {
 			continue
 		}
-		if at.HasDocument && !at.isDestination(r.To) {
+		if !at.isDestination(r.To) {
 			continue
 		}
 		toThisSite := r.To == Who{Organisation: r.To.Organisation, Site: at.Site}
-		toWholeSite := r.To == Who{} || (at.HasDocument && toThisSite)
+		toWholeSite := r.To == Who{} || toThisSite
 		fromAllAddresses := !r.From.Prefix.IsValid()
 		fromSomeAddress := fromAllAddresses || slices.ContainsFunc(from.Prefixes, r.From.Prefix.Overlaps)
 		allowsSomething := r.Allow && fromSomeAddress && r.Protocol != ICMP
@@ -44,11 +43,11 @@ func MatchQuery(at Member, rules []Rule, from Member) Rule {
 	return Rule{Allow: true}
 }
 
-// MatchQueryWithin is MatchQuery for rules that include local rules. signed has the signed rules alone. If the
-// organisation has a document, a local rule cannot allow a query that the signed rules deny.
+// MatchQueryWithin is MatchQuery for rules that include local rules. signed has the signed rules alone. A local
+// rule cannot allow a query that the signed rules deny.
 func MatchQueryWithin(at Member, rules, signed []Rule, from Member) Rule {
 	r := MatchQuery(at, rules, from)
-	if !r.Allow || !at.HasDocument {
+	if !r.Allow {
 		return r
 	}
 	if denial := MatchQuery(at, signed, from); !denial.Allow {

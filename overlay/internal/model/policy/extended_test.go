@@ -59,7 +59,7 @@ func TestExtendedRulesAndTheirWarnings(t *testing.T) {
 		outbound + "test outbound deny from site:lima to site:zurich":                                                                "not run",
 		"outbound deny from 10.99.0.1 to any\ntest outbound deny from site:lap to any":                                               "",
 		"allow from any to any icmp\ndeny from any to any\ntest deny from org:uni to dns":                                            "",
-		"allow from 10.3.0.7 to site:lima tcp\ndeny from any to any\ntest allow from org:uni to dns":                                 "",
+		"allow from 10.3.0.7 to site:lima tcp\ndeny from any to any\ntest allow from org:uni to dns:lima":                            "",
 		"deny from org:uni to dns:lima\ntest deny from org:uni to dns:lima\ntest allow from any to any":                              "",
 		"deny from org:uni to dns:lima\ntest deny from org:uni to dns":                                                               "no rule matches a DNS query",
 		"deny from any to any\nallow from org:uni to dns\ntest allow from org:uni to dns":                                            "",

@@ -132,8 +132,13 @@ func TestRuleForTheAddressOfAMemberCoversItsOverlayAddress(t *testing.T) {
 		{"deny from any to 10.99.0.6", laptop, standalone, false},
 		{"deny from 10.99.0.0/24 to 10.99.0.6", laptop, standalone, false},
 		{"deny from 10.99.0.4 to any", laptop, standalone, true},
-		{"deny from any to 10.99.0.6", laptop, server, true}, // the address may be that of a host behind it
-		{"deny from 10.1.0.0/24 to any", gateway, standalone, true},
+		{"deny from any to 10.99.0.6", laptop, server, false},
+		{"deny from 10.1.0.0/24 to 10.99.0.0/24", gateway, server, false},
+		{"deny from 10.1.0.0/25 to any\ndeny from 10.1.0.128/25 to any", gateway, server, false},
+		{"deny from 10.1.0.0/25 to any", gateway, server, true},
+		{"deny from any to 10.1.0.0/25", laptop, gateway, true},
+		{"allow from 10.1.0.0/24 to any tcp\ndeny from 10.1.0.0/24 to any", gateway, server, false},
+		{"deny from 10.1.0.0/24 to any", gateway, standalone, false},
 	} {
 		if got := At(tt.to, mustParse(t, tt.rule).Rules, []Member{tt.from}).Match(Flow{tt.from.Overlay, tt.to.Overlay, TCP, 80}); got.Allow != tt.allowed {
 			t.Errorf("%+v: %+v", tt, got)
@@ -154,7 +159,8 @@ func TestCheckWarnsOfRulesWithoutEffectAndRunsTheTests(t *testing.T) {
 		"deny from any to site:uni-main":                                                         "p:1: this organisation has no site",
 		"allow from site:clinic/uni-main to any":                                                 "write site:uni/uni-main",
 		"test deny from site:gone to any":                                                        "p:1: the test is not run",
-		"deny from 10.3.0.0/24 to any\ntest deny from org:uni to site:zurich":                    "p:2: test failed: no rule matches tcp from fd00::3 to fd00::1",
+		"allow from 10.3.0.0/24 to any\ndeny from any to any\ntest allow from org:uni to any":    "line 2 denies tcp from fd00::3",
+		"deny from 10.3.0.0/24 to any\ntest deny from org:uni to site:zurich":                    "",
 		"deny from any to 10.1.0.9 udp 53\ntest allow from site:lima to any udp":                 "line 1 denies udp from 10.2.0.0 to 10.1.0.9 port 53",
 		"allow from site:lima to any\ndeny from any to any\ntest deny from any to site:lima":     "",
 		"allow from site:zurich to any\ndeny from any to any\ntest deny from any to site:zurich": "line 1 allows tcp from 10.1.0.",

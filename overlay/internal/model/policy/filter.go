@@ -61,20 +61,26 @@ func At(self Member, rules []Rule, senders []Member) Filter {
 		f.OutboundRules = outbound.Rules
 		f.OutboundTargets = outbound.Targets
 	}
-	for _, r := range self.rulesOf(rules) {
+	rules = self.rulesOf(rules)
+	deniedFrom, deniedTo := deniedPrefixes(rules)
+	for _, r := range rules {
 		if r.To.Internet && f.Targets == nil {
 			// The destination internet stands for all public addresses, except those that may be at this site.
 			f.Targets = map[Who][]netip.Prefix{r.To: cidr.Difference(site.Internet, self.NotInternet)}
 		}
-		f.Rules = append(f.Rules, r)
-		if self.Standalone && self.impliesOverlay(r.To.Prefix) {
-			// Connections by name go to the overlay address, so a copy of the rule covers that address.
-			alias := r
-			alias.To.Prefix = self.overlayPrefix()
-			f.Rules = append(f.Rules, alias)
-		}
 		if _, done := f.Groups[r.From]; !done {
 			f.addGroup(r.From, prefixesByName[r.From], singleHosts, senders)
+		}
+		resolved := r
+		if !r.Allow && r.From.Prefix.IsValid() {
+			resolved.From = withOverlays(f.Groups, r.From, overlaysWithin(r.From.Prefix, deniedFrom, senders...))
+		}
+		f.Rules = append(f.Rules, resolved)
+		deniesAllGrants := !r.Allow && overlaysWithin(r.To.Prefix, deniedTo, self) != nil
+		if deniesAllGrants || (self.Standalone && self.impliesOverlay(r.To.Prefix)) {
+			// Connections by name go to the overlay address, so a copy of the rule covers that address.
+			resolved.To.Prefix = self.overlayPrefix()
+			f.Rules = append(f.Rules, resolved)
 		}
 		if self.is(r.From) && self.holds(r.From.Holder) {
 			// The source may be at this site, so the rule also applies within the site, where names are not resolved.

@@ -53,13 +53,74 @@ func (m Mesh) CheckImports(imports []meshtypes.Import) (warnings []string) {
 		}
 		inOrganisation := func(member Member) bool { return member.is(Who{Organisation: i.From}) }
 		switch {
-		case slices.Contains(Closed().Imports, i): // a default entry for a private range or domain; the operator has not written it
 		case !slices.ContainsFunc(m.Members, inOrganisation):
 			warnings = append(warnings,
 				fmt.Sprintf("imports[%d]: the mesh has no organisation %s now; meshd organisations lists them", n, i.From))
 		case !slices.ContainsFunc(m.Members, importsFrom):
 			warnings = append(warnings, fmt.Sprintf("imports[%d]: %s imports nothing from %s now", n, cmp.Or(i.Domain, i.Prefix.String()), cmp.Or(i.From, "other organisations")))
 		}
+	}
+	return warnings
+}
+
+// ImportsOf returns the entries that import all that another organisation has now: its address ranges, or else its grants,
+// and its domains. The ranges also cover the members that come and go, such as those of a pool.
+func (m Mesh) ImportsOf(organisation string) (imports []meshtypes.Import) {
+	prefixes := slices.Clone(m.Ranges[organisation])
+	var domains []string
+	for _, member := range m.Members {
+		if member.Organisation == organisation {
+			prefixes = append(prefixes, member.Granted...)
+			domains = append(domains, member.Domains...)
+		}
+	}
+	for _, p := range cidr.Normalize(prefixes) {
+		imports = append(imports, meshtypes.Import{Prefix: p, From: organisation})
+	}
+	slices.Sort(domains)
+	for _, domain := range slices.Compact(domains) {
+		imports = append(imports, meshtypes.Import{Domain: domain, From: organisation})
+	}
+	return imports
+}
+
+// OtherOrganisations returns the sorted names of the other organisations that have members.
+func (m Mesh) OtherOrganisations() (names []string) {
+	for _, member := range m.Members {
+		if member.Organisation != m.Organisation {
+			names = append(names, member.Organisation)
+		}
+	}
+	slices.Sort(names)
+	return slices.Compact(names)
+}
+
+// MissingImports warns of each organisation that an allow rule admits, and of which imports accept no prefix. The hosts
+// of that organisation then cannot connect, because a gateway drops the packets from a prefix that it does not import.
+func (m Mesh) MissingImports(rules []Rule, imports []meshtypes.Import) (warnings []string) {
+	for _, organisation := range m.OtherOrganisations() {
+		var admitted, imported bool
+		for _, member := range m.Members {
+			if member.Organisation != organisation || len(member.Granted) == 0 {
+				continue
+			}
+			admits := func(r Rule) bool {
+				return r.Allow && !r.To.DNS && *r.remote() != Who{} && member.isDestination(*r.remote())
+			}
+			admitted = admitted || slices.ContainsFunc(rules, admits)
+			imported = imported || len(cidr.Intersect(m.imported(member, imports).Prefixes, member.Granted)) > 0
+		}
+		if !admitted || imported {
+			continue
+		}
+		var entries []string
+		for _, i := range m.ImportsOf(organisation) {
+			if i.Prefix.IsValid() {
+				entries = append(entries, fmt.Sprintf("{prefix: %v, from: %s}", i.Prefix, i.From))
+			}
+		}
+		warnings = append(warnings, fmt.Sprintf("a rule allows organisation %s, but none of its prefixes is imported; "+
+			"add to imports in the file of meshd export, and apply that file: %s", organisation, strings.Join(entries, ", ")))
 	}
 	return warnings
 }

@@ -19,8 +19,6 @@ type Member struct {
 	NotInternet        []netip.Prefix  // only for an exit: the destinations that may be at its site; see isExit
 	Internet           []netip.Prefix  // only for a peer: the destinations for which that peer is the exit
 	Key                string          // tells a member of an address pool from later owners of its address; site.Member.PoolKey
-	HasDocument        bool            // the organisation signs its ACL in a document, which affects DNS queries; see MatchQuery
-	HasLocalAllow      bool            // for ClientsAt: a local rule of the member may allow what the signed rules deny
 	HostTunnels        HostTunnels     // only for the gateway that applies a filter, because records do not show host tunnels
 
 	// The following fields are for Check and Diff.

@@ -11,27 +11,31 @@ import (
 // rules whose source may be behind self, and resolves their destinations to addresses of the peers of other organisations.
 func outboundAt(self Member, rules []Rule, peers []Member) Filter {
 	f := Filter{Targets: make(map[Who][]netip.Prefix)}
+	rules = slices.DeleteFunc(slices.Clone(rules), func(r Rule) bool { return !r.Outbound || !self.is(r.From) })
+	if len(rules) == 0 {
+		return f
+	}
+	peers = slices.DeleteFunc(slices.Clone(peers), func(m Member) bool { return m.Organisation == self.Organisation || m.Organisation == "" })
+	deniedFrom, deniedTo := deniedPrefixes(rules)
 	for _, r := range rules {
-		if !r.Outbound || !self.is(r.From) {
-			continue
-		}
 		r.From = Who{Prefix: r.From.Prefix} // a name of self matches every source here, so only a prefix still restricts
+		if _, done := f.Targets[r.To]; !done {
+			var targets []netip.Prefix
+			for _, peer := range peers {
+				targets = append(targets, peer.destinations(r.To)...)
+			}
+			f.Targets[r.To] = cidr.Sorted(targets)
+		}
+		if !r.Allow && r.To.Prefix.IsValid() {
+			r.To = withOverlays(f.Targets, r.To, overlaysWithin(r.To.Prefix, deniedTo, peers...))
+		}
 		f.Rules = append(f.Rules, r)
-		if self.impliesOverlay(r.From.Prefix) {
-			// A rule for the single address of self also covers its overlay address.
+		deniesAllGrants := !r.Allow && overlaysWithin(r.From.Prefix, deniedFrom, self) != nil
+		if deniesAllGrants || self.impliesOverlay(r.From.Prefix) {
+			// The rule is for all addresses of self, so a copy covers its overlay address.
 			r.From.Prefix = self.overlayPrefix()
 			f.Rules = append(f.Rules, r)
 		}
-		if _, done := f.Targets[r.To]; done {
-			continue
-		}
-		var targets []netip.Prefix
-		for _, peer := range peers {
-			if peer.Organisation != self.Organisation && peer.Organisation != "" {
-				targets = append(targets, peer.destinations(r.To)...)
-			}
-		}
-		f.Targets[r.To] = cidr.Sorted(targets)
 	}
 	return f
 }

@@ -80,6 +80,8 @@ type Who struct {
 	Holder             Holder // in an allow rule: the only holder whose addresses within Prefix match
 	Internet           bool   // the destinations of an exit
 	DNS                bool   // the DNS servers of Site, or of all sites
+
+	withOverlays bool // only in a Filter: Prefix stands for some overlay addresses too; see overlaysWithin
 }
 
 // Named reports whether w names an organisation or a site.

@@ -54,7 +54,7 @@ func (c classifier) class(m Member) string {
 		return unique
 	}
 	var b strings.Builder
-	fmt.Fprintln(&b, m.Organisation, m.Standalone, m.hasOnlyAddresses(), m.HasDocument, m.Default)
+	fmt.Fprintln(&b, m.Organisation, m.Standalone, m.hasOnlyAddresses(), m.Default)
 	if c.sites[m.Site] {
 		fmt.Fprintln(&b, m.Site)
 	}

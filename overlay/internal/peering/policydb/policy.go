@@ -15,7 +15,6 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
-	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // A gateway enforces its local rules, then the signed ACL of its organisation, and then the denials of strict (Rules).
@@ -84,12 +83,12 @@ func (s *Store) LocalCapabilities() record.Capabilities {
 	return capabilities
 }
 
-// Boundary returns the default verdict and the imports of the document, or nil without a document. A new member
-// imports nothing until it has the document.
+// Boundary returns the default verdict and the imports of the document, or nil until an issuer has upgraded a policy
+// without a document. A new member imports nothing until it has the document.
 func (s *Store) Boundary() *policy.Boundary {
 	p := s.Current()
 	if p.Raw == nil && (s.awaited || s.cfg.Self.Awaits(state.FileSignerLists)) {
-		return &policy.Boundary{Deny: true, Imports: []meshtypes.Import{}} // An empty list imports nothing; nil would import all.
+		return new(policy.Closed())
 	}
 	return p.Boundary
 }
@@ -161,15 +160,15 @@ func (s *Store) SignedRules() []policy.Rule {
 	return slices.Concat(pending, have.Rules)
 }
 
-// WithLocalRules returns the rules that this gateway would enforce with the given signed rules. If the organisation has
-// a document, a local rule cannot allow what the signed rules deny.
+// WithLocalRules returns the rules that this gateway would enforce with the given signed rules. A local rule cannot allow
+// what the signed rules deny.
 func (s *Store) WithLocalRules(signed []policy.Rule) []policy.Rule {
 	local := s.local.Load()
 	if local == nil {
 		return signed
 	}
 	before := local.before
-	if s.Boundary() != nil && s.LocalCapabilities()&record.HasLocalAllow != 0 {
+	if s.LocalCapabilities()&record.HasLocalAllow != 0 {
 		var members []policy.Member
 		for _, r := range s.cfg.Records.Members() {
 			members = append(members, s.PolicyMember(site.MemberOf(r)))
@@ -189,7 +188,6 @@ func (s *Store) PolicyMember(m site.Member) policy.Member {
 	for _, a := range m.Attached {
 		out.Attached = append(out.Attached, a.Prefix)
 	}
-	out.HasDocument = s.Boundary() != nil
 	out.Clients = slices.Clip(m.Clients)
 	if len(m.Attached) > 0 || m.ID == s.cfg.Self.ID { // The packets of a client may pass through either gateway of a pair.
 		for _, r := range s.cfg.Records.All() {

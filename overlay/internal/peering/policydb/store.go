@@ -5,7 +5,7 @@
 //
 //	stamp     the epoch, time and hash of an ACL, which identify and order its versions
 //	boundary  the default verdict for other organisations, and the imports: the routes and domains accepted from them
-//	strict    a setting that pins the signers, and denies other organisations what no rule allows
+//	strict    a setting that denies other organisations what no rule allows
 package policydb
 
 import (

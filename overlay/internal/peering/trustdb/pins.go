@@ -13,8 +13,7 @@ import (
 )
 
 // Pins limit the issuers whose ACLs this gateway accepts. The setting policySigners lists such issuers by their IDs.
-// Without that list, the setting strict pins the issuers that the gateway knows at its first start with strict. Pins are
-// local to a gateway, whereas the signer list of an organisation (signerlists.go) is replicated.
+// Pins are local to a gateway, whereas the signer list of an organisation (signerlists.go) is replicated.
 
 // maxSignerKeys is how many issuing keys of one signer are kept. An ACL outlasts the key that signed it.
 const maxSignerKeys = 4
@@ -22,7 +21,7 @@ const maxSignerKeys = 4
 // signer is an issuer whose ACLs this gateway accepts. The root CA can certify any name, so a signer is known by its
 // keys. Its record is signed with both its identity key and its issuing key, and so ties a new key to a known key.
 type signer struct {
-	Listed string   `json:"listed,omitempty"` // the issuer's ID in policySigners; empty if strict has pinned the issuer
+	Listed string   `json:"listed,omitempty"` // the issuer's ID in policySigners; empty in a pin that strict has stored in 0.6.0
 	ID     string   `json:"id,omitempty"`     // the issuer's current ID
 	Keys   [][]byte `json:"keys,omitempty"`   // the issuer's issuing keys, the current key last
 }
@@ -33,8 +32,9 @@ type Pins struct {
 	revocations record.Revocations
 
 	mu      sync.Mutex // guards all below; held while list is written
-	limited bool       // strict or policySigners is set; otherwise the pins permit every issuer
-	lost    bool       // the file is damaged, so strict must not pin the issuers that are known now
+	strict  bool       // a recovery alone makes no issuer a signer
+	limited bool       // only the issuers in list are permitted
+	lost    bool       // the file is damaged
 	list    []signer
 }
 
@@ -51,17 +51,16 @@ func (p *Pins) load() error {
 // Records is the part of peers.Registry from which Limit learns the issuers.
 type Records interface {
 	All() []*record.Record
-	Issuers() []*record.Record
 }
 
-// Limit accepts ACLs only from this gateway and the listed issuers. Without a list, strict pins the issuers that
-// this gateway knows at its first start with strict. Call it once, after peers.Registry.Restore.
-func (p *Pins) Limit(listed []trust.GatewayID, strict bool, records Records) {
-	issuers := records.Issuers()
+// Limit accepts ACLs only from this gateway and the listed issuers. Call it once, after peers.Registry.Restore.
+//
+// In 0.6.0, a strict gateway without a list stored the issuers that it knew. Those pins hold until the organisation has a document.
+func (p *Pins) Limit(listed []trust.GatewayID, strict, hasDocument bool, records Records) {
 	p.mu.Lock()
 	stored := p.list
 	p.list = nil
-	p.limited = strict || len(listed) > 0
+	p.strict = strict
 	// A listed issuer keeps the ID and the keys that Follow has learnt in earlier runs.
 	for _, id := range listed {
 		next := signer{Listed: id.String(), ID: id.String()}
@@ -70,30 +69,19 @@ func (p *Pins) Limit(listed []trust.GatewayID, strict bool, records Records) {
 		}
 		p.list = append(p.list, next)
 	}
-	if strict && len(listed) == 0 {
-		// Keep the issuers that strict has pinned in an earlier run. If there are none, this is the first start with strict.
+	keepsStored := strict && len(listed) == 0 && !hasDocument
+	if keepsStored {
 		p.list = slices.DeleteFunc(slices.Clone(stored), func(old signer) bool { return old.Listed != "" })
-		if len(p.list) == 0 && !p.lost {
-			p.list = p.knownIssuers(issuers)
-		}
 	}
+	p.limited = len(p.list) > 0 || (keepsStored && p.lost)
 	if !slices.EqualFunc(stored, p.list, func(a, b signer) bool { return a.Listed == b.Listed }) {
 		p.saveLocked()
 	}
 	p.mu.Unlock()
-	// A new pin has only an ID or only a key. The records that are known already supply the rest.
+	// A new pin has only an ID. The records that are known already supply the rest.
 	for _, r := range records.All() {
 		p.Follow(r)
 	}
-}
-
-// knownIssuers returns the issuer of this gateway's certificate, and this organisation's issuers that have a record here.
-func (p *Pins) knownIssuers(issuers []*record.Record) []signer {
-	list := []signer{{Keys: [][]byte{p.self.Chain().Delegation.Key[:]}}}
-	for _, r := range issuers {
-		list = append(list, signer{ID: r.ID.String()})
-	}
-	return list
 }
 
 // Follow updates the pin of an issuer from the issuer's record. A known ID vouches for a new issuing key, and the
@@ -155,7 +143,7 @@ func (p *Pins) anyListed(match func(signer) bool) bool {
 	return slices.ContainsFunc(p.list, func(s signer) bool { return s.Listed != "" && match(s) })
 }
 
-// permit reports whether strict and policySigners permit the key of a delegation. This gateway's own issuing key is
+// permit reports whether the pins permit the key of a delegation. This gateway's own issuing key is
 // always permitted.
 func (p *Pins) permit(d *trust.Delegation) bool {
 	if own := p.self.IssuingKey(); own != nil && state.PublicKey(own) == d.Key {
@@ -164,6 +152,15 @@ func (p *Pins) permit(d *trust.Delegation) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return !p.limited || slices.ContainsFunc(p.list, func(s signer) bool { return s.has(d.Key[:]) })
+}
+
+// permitRecovery reports whether the recovery secret suffices to make a key a signer here. A strict gateway does not
+// trust the holder of that secret, and needs the issuer in policySigners.
+func (p *Pins) permitRecovery(d *trust.Delegation) bool {
+	p.mu.Lock()
+	needsPin := p.strict && !p.limited
+	p.mu.Unlock()
+	return !needsPin && p.permit(d)
 }
 
 // CheckListed returns an error if policySigners names an unknown issuer.

@@ -24,10 +24,11 @@ import (
 // A gateway accepts a version whose key is a signer already. trustsOutsider has the cases in which another key may sign,
 // and a revoked key never may. docs/dev/protocol.md, "Signer list", specifies the rules.
 
-// maxSignerBytes limits the stored versions of one organisation, so that a stolen key cannot fill every disk.
+// maxSignerBytes limits the stored versions of one issuing key, so that a stolen key cannot fill every disk. Each key
+// has its own quota, so that key cannot use up the room for its revocation either.
 const maxSignerBytes = 2 << 20
 
-var errSignersFull = errors.New("the organisation has signed too many versions of its signer list")
+var errSignersFull = errors.New("the key has signed too many versions of the signer list")
 
 // SignerLists holds the signer list of every organisation. Safe for concurrent use.
 type SignerLists struct {
@@ -68,10 +69,10 @@ func (l *signerLog) needs(v *trust.SignerVersion) bool {
 	})
 }
 
-// size returns the total length of an organisation's versions, in bytes.
-func (l *signerLog) size(organisation string) (n int) {
+// size returns the total length of the versions that a key has signed, in bytes.
+func (l *signerLog) size(key trust.IssuingKey) (n int) {
 	for _, v := range l.versions {
-		if v.Delegation.Organisation == organisation {
+		if v.Delegation.IssuingKey() == key {
 			n += len(v.Raw)
 		}
 	}
@@ -189,14 +190,13 @@ func (s *SignerLists) store(v *trust.SignerVersion) (before, after *signerLog, _
 	return before, after, nil
 }
 
-// checkRoomAndKey returns an error if the organisation has no room for a version, or if the version's key may not sign it.
+// checkRoomAndKey returns an error if the key of a version has no room for it, or may not sign it.
 // trusted permits a key that is not in the signer list, unless that key is revoked.
 func (l *signerLog) checkRoomAndKey(v *trust.SignerVersion, trusted bool) error {
-	organisation := v.Delegation.Organisation
-	if l.size(organisation)+len(v.Raw) > maxSignerBytes {
+	if l.needs(v) && l.size(v.Delegation.IssuingKey())+len(v.Raw) > maxSignerBytes {
 		return errSignersFull
 	}
-	return l.lists[organisation].Admit(v.Delegation.IssuingKey(), trusted)
+	return l.lists[v.Delegation.Organisation].Admit(v.Delegation.IssuingKey(), trusted)
 }
 
 // checkPeerVersion returns an error unless this gateway accepts a version from a peer.
@@ -228,7 +228,7 @@ func (s *SignerLists) trustsOutsider(list trust.SignerList, v *trust.SignerVersi
 	case noDocument: // Neither the list nor the version names a signer, so the version has only revocations.
 		return true
 	case v.Recovery != nil: // The recovery key has signed the version's key.
-		return s.pins.permit(d)
+		return s.pins.permitRecovery(d)
 	case !list.HasDocument(): // The version names the first signers.
 		return d.Epoch == s.self.Root.Epoch() && s.pins.permit(d)
 	}
@@ -313,7 +313,7 @@ func (s *SignerLists) read() (*signerLog, error) {
 
 // MaySign reports whether this gateway accepts the ACLs that the key of a delegation signs. The signer list must not
 // exclude the key, and the pins must permit the key. There is one exception: if the organisation has a document, its
-// signer list takes the place of the issuers that strict has pinned. policySigners applies even then.
+// signer list takes the place of the pins that strict has stored. policySigners applies even then.
 func (s *SignerLists) MaySign(d *trust.Delegation) bool {
 	list := s.Own()
 	if list.Excludes(d.IssuingKey()) {

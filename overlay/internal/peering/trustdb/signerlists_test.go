@@ -59,7 +59,10 @@ func TestSignerListFollowsOnlyItsSigners(t *testing.T) {
 	l := peerstest.New()
 	a, b, outsider := currentIssuer(l.CA), newIssuer(l.CA), newIssuer(l.CA)
 	both := listOf(a, b)
-	l.Pins.Limit(nil, true, l.Registry)
+	type storedPin struct{ Keys [][]byte } // as strict has stored it in 0.6.0
+	expect(t, "the stored pin", state.SaveJSON(l.Store, state.FileSigners, []storedPin{{[][]byte{a.delegation.Key[:]}}}), nil)
+	l.Restart()
+	l.Pins.Limit(nil, true, false, l.Registry)
 	offer := func(raws [][]byte) error { return l.Signers.Offer(raws) }
 	expect(t, "a first version that the pins refuse", offer(b.signs(both)), trust.ErrNotSigner)
 	expect(t, "the first version", offer(a.signs(both)), nil)
@@ -129,25 +132,30 @@ func TestSignerListAfterARecovery(t *testing.T) {
 	partner.Organisation = "partner"
 	expect(t, "the secret, for another organisation", recovered(statetest.Must(partner.Sign(old.mesh, l.CA.Authority)), secret), trust.ErrSignature)
 	expect(t, "the root CA key in place of the secret", recovered(other.delegation, l.CA.Authority), trust.ErrSignature)
-	l.Pins.Limit(nil, true, l.Registry)
+	l.Pins.Limit(nil, true, true, l.Registry)
 	expect(t, "the secret, at a strict gateway", recovered(other.delegation, secret), trust.ErrNotSigner)
-	l.Pins.Limit(nil, false, l.Registry)
+	l.Pins.Limit(nil, false, true, l.Registry)
 	expect(t, "the secret", recovered(other.delegation, secret), nil)
 }
 
-func TestSignerListsAreBounded(t *testing.T) {
+func TestKeyThatHasFilledItsQuotaCanBeRevoked(t *testing.T) {
 	l := peerstest.New()
-	a := currentIssuer(l.CA)
-	var list trust.SignerList
+	stolen, other := currentIssuer(l.CA), newIssuer(l.CA)
+	list := listOf(stolen, other)
 	for n := range 800 {
 		list.Signers = append(list.Signers, trust.Signer{ID: trust.SignerID{byte(n >> 8), byte(n)}, Gateway: "gw"})
 	}
-	for range 64 {
-		if l.Signers.Offer(a.signs(list.Merge(listOf(a, newIssuer(l.CA))))) != nil {
-			return
-		}
+	full := false
+	for n := 0; n < 64 && !full; n++ {
+		full = l.Signers.Offer(stolen.signs(listOf(newIssuer(l.CA)).Merge(list))) != nil
 	}
-	t.Error("the registry stores more than 2 MiB for one organisation")
+	if !full {
+		t.Error("the registry stores more than 2 MiB for one key")
+	}
+	expect(t, "the revocation", l.Signers.Offer(other.signs(without(list, stolen))), nil)
+	if !l.Revocations.KeyRevoked(stolen.delegation) {
+		t.Error("the key is not revoked")
+	}
 }
 
 func TestRevokedOrReplacedKeyAddsNoFormerMember(t *testing.T) {

@@ -126,7 +126,7 @@ func (s *Service) domains() *domainTable {
 	return t
 }
 
-// buildDomains applies the three tests to each granted domain, and reports conflicts and risky imports. It visits the
+// buildDomains applies the three tests to each granted domain, and reports conflicts. It visits the
 // best claim first, so a domain that is in the table already wins a conflict. Package engine does the same for prefixes.
 func (s *Service) buildDomains(version domainVersion) *domainTable {
 	t := &domainTable{version, make(map[string][]*record.Record), make(map[site.ID][]Domain)}
@@ -139,7 +139,7 @@ func (s *Service) buildDomains(version domainVersion) *domainTable {
 		filter.search = s.resolverConfig().Search
 	}
 	declared := s.declaredImports() // nil: the organisation's policy does not limit the imports
-	var conflicts, risks []string
+	var conflicts []string
 	for _, r := range gateways {
 		org := s.cfg.Registry.OrganisationOf(r)
 		ownSite := peers.SameSite(r.Chain, self.Chain)
@@ -161,9 +161,6 @@ func (s *Service) buildDomains(version domainVersion) *domainTable {
 					continue
 				}
 				t.holders[domain] = append(t.holders[domain], r)
-				if risk := filter.risk(domain); risk != "" && declared == nil && !s.cfg.Registry.SameOrganisation(r) {
-					risks = append(risks, fmt.Sprintf("%s of organisation %s %s", granted, org, risk))
-				}
 			}
 			id := site.Of(r.Chain)
 			if d := (Domain{granted, refusal}); !slices.Contains(t.granted[id], d) {
@@ -173,9 +170,6 @@ func (s *Service) buildDomains(version domainVersion) *domainTable {
 	}
 	s.cfg.Report.Set(check.DomainConflict,
 		summarise("", conflicts, "let an issuer withdraw one of the grants, or list the domain with its organisation in accept")...)
-	s.cfg.Report.Scope("domains").Set(check.RiskyImport,
-		summarise("domains of other organisations take queries that may not be meant for the mesh: ", risks,
-			"list the domains to import in accept, or set strict: true")...)
 	return t
 }
 

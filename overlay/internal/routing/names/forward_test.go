@@ -173,7 +173,6 @@ func TestBoundaryAppliesToDomains(t *testing.T) {
 	}
 	one.want(lan, "dc.corp.example A", "NOERROR 10.2.0.10")
 	one.wantFinding("dc.corp.example of organisation uni is not used, because it lies within corp.example of organisation planet")
-	one.wantFinding("home.lan of organisation uni overlaps home.lan, a search domain of this host; uni.example of organisation uni is a public domain")
 	for _, tc := range []struct {
 		strict bool
 		accept []meshtypes.Import

@@ -134,8 +134,12 @@ func summarise(intro string, faults []string, fix string) []finding.Finding {
 }
 
 // HandleNames answers peerapi.OpNames with the current or the previous zone, whichever has the requested digest.
-// A peer that does not have this gateway's newest record yet asks for the previous zone.
-func (s *Service) HandleNames(_ context.Context, _ trust.GatewayID, req peerapi.Request, resp *peerapi.Response) error {
+// A peer that does not have this gateway's newest record yet asks for the previous zone. Only a member that may query
+// the DNS servers of this site gets a zone.
+func (s *Service) HandleNames(_ context.Context, from trust.GatewayID, req peerapi.Request, resp *peerapi.Response) error {
+	if !s.cfg.ACL.PermitsQuery(from) {
+		return errors.New("its ACL denies the DNS queries of this site")
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, z := range []*zone{s.own, s.previous} {

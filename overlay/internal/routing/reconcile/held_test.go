@@ -6,7 +6,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 	"testing"
 	"time"
 
@@ -63,7 +62,7 @@ func TestPrivatePrefixOfARemovedGatewayStaysUnreachable(t *testing.T) {
 	f.mustHold(t, "inside the prefix of a new site", "[10.2.0.0/16 10.3.0.0/16]")
 }
 
-func TestRiskyGrantIsAWarningOrWithStrictRefused(t *testing.T) {
+func TestStrictRefusesARiskyGrant(t *testing.T) {
 	f, file := newFixture(t), filepath.Join(t.TempDir(), "resolv.conf")
 	if err := os.WriteFile(file, []byte("nameserver 127.0.0.53\nnameserver 10.53.0.53\n"), 0o600); err != nil {
 		t.Fatal(err)
@@ -72,10 +71,6 @@ func TestRiskyGrantIsAWarningOrWithStrictRefused(t *testing.T) {
 	f.CA.Organisation("uni")
 	f.Add(f.CA.Gateway("gw-uni", "uni-a", "10.53.0.0/16", "10.54.0.0/16", "198.51.100.0/24").Record())
 	f.mustHold(t, "by default", "[10.2.0.0/16 10.53.0.0/16 10.54.0.0/16 198.51.100.0/24]")
-	const want = "10.53.0.0/16 of organisation uni contains 10.53.0.53, a DNS server of this host; 198.51.100.0/24 of organisation uni is a public prefix; fix"
-	if got := f.Report.Warnings(); len(got) != 1 || !strings.Contains(got[0], want) {
-		t.Errorf("warnings %q, want %q", got, want)
-	}
 	f.c.cfg.Strict = true
 	f.mustHold(t, "with strict", "[10.2.0.0/16 10.54.0.0/16]")
 	if got := f.Report.Warnings(); len(got) != 0 {

@@ -1,16 +1,11 @@
 package reconcile
 
 import (
-	"cmp"
-	"fmt"
 	"net/netip"
 	"slices"
 
 	"github.com/miekg/dns"
 
-	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
-	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
-	"github.com/planetmesh/planetmesh/internal/text/textfmt"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/engine"
 	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
@@ -62,34 +57,4 @@ func (c *Reconciler) importFilter() engine.ImportFilter {
 		}
 	}
 	return f
-}
-
-// warnOfRisks warns of the grants of other organisations that may capture traffic of this host which is not meant for the
-// mesh. It warns only while the gateway imports by default: without an accept list, declared imports or strict.
-func (c *Reconciler) warnOfRisks(in engine.Inputs) {
-	const maxListed = 3
-	var risks []string
-	own := c.cfg.Self.Chain().Delegation.Organisation
-	importsAreRestricted := in.Imports.Declared != nil || c.cfg.Strict
-	for _, a := range in.Announcements {
-		if a.Org == own || a.Left || importsAreRestricted || !c.cfg.Host.Managed() {
-			continue
-		}
-		for _, g := range a.Grants {
-			if risk := in.Imports.Risk(g.Prefix); risk != "" {
-				risks = append(risks, fmt.Sprintf("%v of organisation %s %s", g.Prefix, cmp.Or(a.Org, in.Imports.Founder), risk))
-			}
-		}
-	}
-	if len(risks) == 0 {
-		c.cfg.Report.Set(check.RiskyImport)
-		return
-	}
-	slices.Sort(risks)
-	risks = slices.Compact(risks)
-	c.cfg.Report.Set(check.RiskyImport, finding.Finding{
-		Cause: "grants of other organisations take traffic that may not be meant for the mesh: " +
-			textfmt.Abbreviate(risks, maxListed, "; ", "; "),
-		Fix: "list the prefixes to import in accept, or set strict: true",
-	})
 }

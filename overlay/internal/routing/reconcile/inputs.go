@@ -56,7 +56,6 @@ func (c *Reconciler) inputs(buf *scratch) engine.Inputs {
 		ExitNodes:     c.exitNodes(),
 	}
 	in.Imports = c.importFilter()
-	c.warnOfRisks(in)
 	// Copy the liveness of each peer. A peer is validated once a path to it has answered a probe.
 	for i, s := range buf.states {
 		id := records[i].ID

@@ -1,0 +1,90 @@
+package command
+
+import (
+	"context"
+	"errors"
+	"io"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"github.com/miekg/dns"
+
+	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
+	"github.com/planetmesh/planetmesh/overlay/core"
+)
+
+// checkDocumentUpgrade is the part of checkUpgrade that concerns the organisation of a running gateway of 0.6.0.
+// It prints the upgrade steps on w, and returns an error if the upgrade can stop traffic.
+func checkDocumentUpgrade(ctx context.Context, w io.Writer, client *ctl.Client, software string, s ctl.Status) error {
+	if !strings.Contains(software, "0.6.") {
+		return nil
+	}
+	p, err := ctl.Policy.Do(ctx, client, ctl.None{})
+	if err != nil {
+		return err
+	}
+	local := p.Local
+	if s.Self.Issuer && len(p.Signers) == 0 { // the document of this issuer applies to the local rules of all gateways
+		if file, err := ctl.ExportFile.Do(ctx, client, ctl.None{}); err == nil {
+			local = slices.Concat(local, file.Outside)
+		}
+	}
+	var resolvers []string
+	if conf, err := dns.ClientConfigFromFile("/etc/resolv.conf"); err == nil {
+		resolvers = conf.Servers
+	}
+	printWarnings(w, documentSteps(s, p, resolvers), false)
+	return checkLocalAllowRules(p, local)
+}
+
+// checkLocalAllowRules returns an error if a local allow rule may override a signed deny rule, which ends with the upgrade.
+func checkLocalAllowRules(p core.Policy, local []string) error {
+	allows := func(line string) bool {
+		return strings.Contains(line, "local rule ") && strings.Contains(line, "allow from ")
+	}
+	if len(p.Signers) > 0 || !hasRule(p.Text, "deny") || !slices.ContainsFunc(local, allows) {
+		return nil
+	}
+	return errors.New("after the upgrade, a local allow rule no longer overrides a deny rule of the signed ACL; " +
+		"on the oldest issuer, run meshd export >organisation.yaml, copy those rules into its acl, and run meshd apply organisation.yaml")
+}
+
+// documentSteps returns what the operator must do because every organisation is closed. resolvers are the DNS servers of this host.
+func documentSteps(s ctl.Status, p core.Policy, resolvers []string) (steps []string) {
+	others := filterPeers(s, func(peer core.PeerStatus) bool { return peer.Organisation != s.Self.Organisation })
+	if len(others) > 0 && s.Self.Issuer {
+		steps = append(steps, "the upgraded issuer names the present organisations and their prefixes in the document, unless it has "+
+			"imports already; afterwards take your file from meshd export, or your rules from meshd policy show")
+	}
+	if len(others) > 0 && s.Self.Issuer && p.DefaultDeny {
+		steps = append(steps, "an organisation that the ACL denies will no longer resolve the published names; "+
+			"to keep that, add the rule: allow from org:NAME to dns")
+	}
+	if len(p.Signers) == 0 && len(s.Self.Issuers) > 1 && s.Self.Issuer {
+		steps = append(steps, "the first upgraded issuer signs a document; if gateways have policySigners, first upgrade an issuer in that list")
+	}
+	if s.Self.Issuer && hasRule(p.Text, "allow") && !hasRule(p.Text, "deny") && len(others) == 0 {
+		steps = append(steps, `the ACL denies nothing, so its next change must end with "deny from any to any" or with `+
+			`"allow from org:`+p.Organisation+` to any"`)
+	}
+	for _, route := range s.Routes {
+		isOther := func(peer core.PeerStatus) bool { return peer.Gateway == route.Gateway && peer.Site == route.Site }
+		inRoute := func(server string) bool { addr, _ := netip.ParseAddr(server); return route.Prefix.Contains(addr) }
+		if len(p.Signers) > 0 && slices.ContainsFunc(others, isOther) && slices.ContainsFunc(resolvers, inRoute) {
+			steps = append(steps, route.Prefix.String()+" has a DNS server of this host, and stays imported only if "+
+				`its entry in imports has "from" with its organisation`)
+		}
+	}
+	return steps
+}
+
+// hasRule reports whether an ACL has a rule with a verdict.
+func hasRule(acl, verdict string) bool {
+	for line := range strings.Lines(acl) {
+		if strings.HasPrefix(strings.TrimPrefix(strings.TrimSpace(line), "outbound "), verdict+" ") {
+			return true
+		}
+	}
+	return false
+}

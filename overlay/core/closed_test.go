@@ -1,0 +1,182 @@
+package core_test
+
+import (
+	"context"
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/core"
+)
+
+// foundOrganisation adds the organisation NAME with the range 10.N.0.0/16, and starts its gateway gw-NAME-main.
+func (w *world) foundOrganisation(name string, n int) int {
+	w.t.Helper()
+	prefixes := mustPrefixes(w.t, fmt.Sprintf("10.%d.0.0/16", n))
+	i, ticket := w.oneMore(), w.mustTicket(core.TicketRequest{Site: name, SitePrefix: name + "-", Prefixes: prefixes})
+	first := core.FirstGateway{Site: name + "-main", Prefixes: prefixes}
+	_, err := core.Join(w.t.Context(), w.stores[i], ticket, core.JoinOptions{ListenPacket: w.config(i).ListenPacket, First: first})
+	w.must(err)
+	w.start(i)
+	return i
+}
+
+// admits reports whether gateway at allows TCP from the overlay address of gateway from to its own overlay address.
+func (w *world) admits(at, from int) bool {
+	w.t.Helper()
+	v, err := w.judge(at, w.meshes[from].Status().Self.Overlay.String(), w.meshes[at].Status().Self.Overlay.String())
+	w.must(err)
+	return v.Allow
+}
+
+func TestThreeOrganisationsReachNothingOfEachOther(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		w := newIssuer(t)
+		defer w.stop()
+		all := []int{0, w.foundOrganisation("uni", 1), w.foundOrganisation("lab", 2)}
+		sites := []string{"site0", "uni-main", "lab-main"}
+		for _, i := range all {
+			w.reopen(i, func(c *core.Config) {
+				c.Device = core.DeviceNetstack
+				c.Names.Hosts = []core.HostName{{Name: "nas", Addr: netip.AddrFrom4([4]byte{10, byte(i), 0, 5})}}
+			})
+			mustGreet(t, w.meshes[i])
+		}
+		time.Sleep(time.Minute) // virtual
+		// reaches returns what one gateway has of another: a route, a connection and a published name.
+		reaches := func(from, to int) [3]bool {
+			ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
+			defer cancel()
+			_, errName := w.meshes[from].Lookup(ctx, "nas."+sites[to]+"."+w.meshes[from].DNS().Domain())
+			got, _ := greeting(ctx, w.meshes[from], "gw-"+sites[to]+":80")
+			return [3]bool{carrier(w.meshes[from], fmt.Sprintf("10.%d.0.0/16", to)) != "", got == "hello", errName == nil}
+		}
+		for _, from := range all {
+			for _, to := range all {
+				if from != to && reaches(from, to) != [3]bool{} {
+					t.Errorf("%s has a route, a connection and a name of %s: %v", sites[from], sites[to], reaches(from, to))
+				}
+			}
+		}
+
+		w.must(w.meshes[0].Trust().SetPolicy("allow from org:uni to any tcp 80"))
+		w.must(w.apply(1, core.FileOptions{}, func(d *core.Document) {
+			d.Imports = []core.Import{{Prefix: netip.MustParsePrefix("10.0.0.0/16"), From: "test"}}
+		}))
+		time.Sleep(time.Minute) // virtual
+		if got := reaches(1, 0); got != [3]bool{true, true, true} || reaches(2, 0) != [3]bool{} {
+			t.Errorf("with a rule and an import for uni alone, uni has %v, and lab %v", got, reaches(2, 0))
+		}
+	})
+}
+
+func TestRemovedIssuerAdmitsNoSite(t *testing.T) {
+	t.Parallel()
+	withTwoIssuers(t, func(t *testing.T, w *world) {
+		time.Sleep(time.Minute) // virtual
+		w.network.Partition([]netip.Addr{underlay(0), underlay(2), underlay(3)}, []netip.Addr{underlay(1), underlay(len(w.meshes))})
+		_, err := w.issuer(0).Remove("gw-site1")
+		w.must(err)
+		w.letIn(1, "late", "", "10.9.0.0/16")
+		w.network.Heal()
+		time.Sleep(5 * time.Minute) // virtual
+		if got := carrier(w.meshes[0], "10.9.0.0/16"); got != "" || !w.audited(2, core.EventIssuer, "is revoked by key") {
+			t.Errorf("the route leads to %q, or the key is not revoked", got)
+		}
+	})
+}
+
+// upgradedWorld starts some gateways of a mesh that has no document. Gateways 0 and 1 are its issuers.
+func upgradedWorld(t *testing.T, gateways ...int) *world {
+	w, _ := savedWorld(t, releasedState(t, "0.4.0"))
+	for _, i := range gateways {
+		w.start(i)
+	}
+	time.Sleep(2 * time.Minute) // virtual
+	return w
+}
+
+const upgradedACL = "deny from any to any tcp 23\n" +
+	"# These organisations could connect before this organisation was closed.\nallow from org:kyoto-u to any\n"
+
+func (w *world) wantUpgraded(acl string, signers ...string) {
+	w.t.Helper()
+	w.follow(acl, 0, 1, 2)
+	for i := range 3 {
+		if p := w.meshes[i].Trust().Policy(); !slices.Equal(p.Signers, signers) || p.Conflict != "" {
+			w.t.Errorf("gateway %d has the signers %v and the conflict %q", i, p.Signers, p.Conflict)
+		}
+	}
+	want := []core.Import{{Prefix: netip.MustParsePrefix("10.20.0.0/16"), From: "kyoto-u"}}
+	if got := w.export().Imports; !slices.Equal(got, want) {
+		w.t.Errorf("the imports are %v", got)
+	}
+}
+
+func TestUpgradeKeepsTheReachAndGivesALaterOrganisationNothing(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		w := upgradedWorld(t, 0, 1, 2) // both issuers at once
+		defer w.stop()
+		w.wantUpgraded(upgradedACL, "gw-site0", "gw-site1")
+		later := w.foundOrganisation("later", 40)
+		time.Sleep(time.Minute) // virtual
+		if w.admits(2, later) || carrier(w.meshes[2], "10.40.0.0/16") != "" {
+			t.Error("a later organisation is admitted or imported")
+		}
+	})
+}
+
+func TestIssuerThatUpgradesApartDiscardsNoRules(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		w := upgradedWorld(t, 0, 2)
+		defer w.stop()
+		backup := w.stores[1].Clone()
+		w.start(1)
+		time.Sleep(time.Minute) // virtual
+		w.lose(1)
+		w.stores[1] = backup // as if it had been off, but its peers know it as upgraded
+		const stricter = "deny from any to any tcp 22\n"
+		w.must(w.meshes[0].Trust().SetPolicy(stricter))
+		w.network.Partition([]netip.Addr{underlay(0), underlay(2)}, []netip.Addr{underlay(1)})
+		time.Sleep(time.Hour) // virtual
+		w.start(1)
+		w.follow(upgradedACL, 1)
+		w.network.Heal()
+		time.Sleep(5 * time.Minute) // virtual
+		w.wantUpgraded(stricter, "gw-site0", "gw-site1")
+	})
+}
+
+func TestUpgradeOpensNoStrictGateway(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		w := upgradedWorld(t)
+		defer w.stop()
+		w.startStrict(2)
+		w.start(1)
+		time.Sleep(2 * time.Minute) // virtual
+		w.start(0)
+		w.until(5*time.Minute, "the strict gateway has the document", func() bool { return w.meshes[2].Trust().Policy().DefaultDeny })
+		const open = "closed.\nallow from org:kyoto-u to internet\nallow from org:kyoto-u to site:app\n" +
+			"allow from org:kyoto-u to site:site0\nallow from org:kyoto-u to site:site1\n" +
+			"allow from org:kyoto-u to site:site3\nallow from org:kyoto-u to site:site9\n"
+		if text := w.meshes[2].Trust().Policy().Text; !strings.HasSuffix(text, open) {
+			t.Errorf("the ACL is %q", text)
+		}
+	})
+}
+
+func (w *world) startStrict(i int) {
+	cfg := w.config(i)
+	cfg.Strict = true
+	m, err := core.Open(w.t.Context(), cfg)
+	w.must(err)
+	w.meshes[i] = m
+}
