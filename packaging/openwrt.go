@@ -74,7 +74,7 @@ func (r *release) openWrtInfo(staged string, p platform, version string) *nfpm.I
 	info.Version = version
 	info.VersionSchema = "none"      // nfpm takes the version as it is
 	info.Description = meshd.summary // apk reads one line
-	info.Depends = []string{"kmod-tun"}
+	info.Depends = []string{"kmod-tun", "kmod-nft-core"}
 	info.Scripts = nfpm.Scripts{
 		PreInstall:  filepath.Join(staged, "preinstall"),
 		PostInstall: filepath.Join(staged, "postinstall"),
@@ -85,6 +85,7 @@ func (r *release) openWrtInfo(staged string, p platform, version string) *nfpm.I
 	info.Contents = contents.Contents{
 		r.content(r.binary(meshd, p), "/usr/bin/meshd", contents.TypeFile, 0o755),
 		r.content(filepath.Join(example, "meshd.init"), "/etc/init.d/meshd", contents.TypeFile, 0o755),
+		r.content(filepath.Join(example, "meshd-killswitch.init"), "/etc/init.d/meshd-killswitch", contents.TypeFile, 0o755),
 		r.content(filepath.Join(example, "meshd.yaml"), "/etc/meshd/meshd.yaml", contents.TypeConfigNoReplace, 0o644),
 		r.content(filepath.Join(staged, "keep"), keepList, contents.TypeFile, 0o644),
 		r.content(filepath.Join(r.source, "LICENSE"), "/usr/share/doc/meshd/LICENSE", contents.TypeFile, 0o644),

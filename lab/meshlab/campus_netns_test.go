@@ -168,7 +168,7 @@ func TestGatewaysInsideTheLANsThatTheyAnnounce(t *testing.T) {
 		}
 		return errors.New("gw1 has not found gw2b again")
 	})
-	if err := lab.Stop(testwait.Context(t), "gw1"); err != nil {
+	if err := lab.Uninstall(testwait.Context(t), "gw1"); err != nil {
 		t.Error(err)
 	}
 }

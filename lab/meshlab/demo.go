@@ -115,7 +115,7 @@ func (l *Lab) Tidily(ctx context.Context, f func() error) (leftovers []string, e
 		if l.Process(host) == nil {
 			continue
 		}
-		if err := l.Stop(ctx, host); err != nil {
+		if err := l.Uninstall(ctx, host); err != nil {
 			return leftovers, fmt.Errorf("stop meshd on %s: %w", host, err)
 		}
 		after, err := l.world.Host(host).Snapshot(ctx)

@@ -5,7 +5,6 @@ package meshlab_test
 import (
 	"fmt"
 	"net"
-	"strings"
 	"testing"
 
 	"github.com/miekg/dns"
@@ -38,20 +37,6 @@ func TestPublishingNamesLeavesPort53ToTheDNSServerOfTheHost(t *testing.T) {
 		mustPrint(t, lab, "zurich", "may be restarting", meshd+" status --json")
 		mustRun(t, lab, "zurich", meshd, "reload")
 		mustGetRcode(t, lab, dns.RcodeSuccess)
-	}
-}
-
-func TestKeepHostBindsPort53OnlyOnRequest(t *testing.T) {
-	t.Parallel()
-	lab := newLab(t, lanTopology(lanSite{host: "nas", lan: "192.168.1", gateways: []string{"zurich"}}))
-	mustEnrol(t, lab, "zurich", "zurich", "192.168.1.0/24", "keepHost: true\n"+publishedNames)
-	mustRun(t, lab, "zurich", meshd, "reload")
-	mustServeNXDOMAIN(t, lab)()
-	mustPrint(t, lab, "zurich", "cannot share port 53", meshd+" status")
-	mustWrite(t, lab, "zurich", "meshd.yaml", "keepHost: true\ndns: {listen: auto}")
-	mustRun(t, lab, "zurich", meshd, "reload")
-	if sockets := mustRun(t, lab, "zurich", "ss", "-Hlnu"); !strings.Contains(sockets, "192.168.1.1:53 ") {
-		t.Errorf("with listen: auto, the sockets are:\n%s", sockets)
 	}
 }
 

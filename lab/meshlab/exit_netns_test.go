@@ -119,7 +119,7 @@ func mustNotReach(t *testing.T, lab *meshlab.Lab, when, from string, addrs ...st
 
 func TestExitCarriesOnlyTheInternetAndFailsClosed(t *testing.T) {
 	t.Parallel()
-	const config = "exitNode: zurich\ndns: {upstream: " + web4 + "}"
+	config := "exitNode: zurich\ndns: {upstream: " + web4 + "}"
 	lab, ctx := newExitLab(t), testwait.Context(t)
 	mustBeSeenAs(t, lab, "pc", web4, "203.0.113.2")
 	mustEnrol(t, lab, "lima", "lima", "192.168.2.0/24 fd02::/64", config)
@@ -168,7 +168,13 @@ func TestExitCarriesOnlyTheInternetAndFailsClosed(t *testing.T) {
 	mustNotReach(t, lab, "without the routes and routing rules", "pc", web4, web6, inZurich)
 	run()
 	mustRun(t, lab, "lima", "ip", "route", "add", inZurich, "via", ispOnLink)
-	mustBeSeenAs(t, lab, "pc", inZurich, "203.0.113.2") // the operator's route wins
+	mustNotReach(t, lab, "with a route that DHCP may have installed", "pc", inZurich)
+	if err := lab.Stop(ctx, "lima"); err != nil {
+		t.Fatal(err)
+	}
+	config += "\nunencrypted: [" + inZurich + "/32]"
+	run()
+	mustBeSeenAs(t, lab, "pc", inZurich, "203.0.113.2")
 	if err := lab.Stop(ctx, "zurich"); err != nil {
 		t.Fatal(err)
 	}
@@ -177,10 +183,9 @@ func TestExitCarriesOnlyTheInternetAndFailsClosed(t *testing.T) {
 	if err := lab.Stop(ctx, "lima"); err != nil {
 		t.Fatal(err)
 	}
-	mustBeSeenAs(t, lab, "pc", web4, "203.0.113.2")
-	if rules := mustRun(t, lab, "lima", "sh", "-ec", "ip rule; ip -6 rule"); strings.Contains(rules, "109:") {
-		t.Errorf("after a stop, the rules are:\n%s", rules)
-	}
+	mustNotReach(t, lab, "after a stop", "pc", web4, web6)
+	mustRun(t, lab, "lima", "sh", "-ec", "ip rule flush protocol 109; ip -6 rule flush protocol 109")
+	mustRun(t, lab, "lima", "nft", "delete", "table", "inet", "planetmesh-pm0/exit")
 	mustRun(t, lab, "lima", meshd, "killswitch", "--state", lab.StateDir("lima"))
 	mustNotReach(t, lab, "at boot", "pc", web4, web6)
 	mustRun(t, lab, "lima", meshd, "cleanup", "--state", lab.StateDir("lima"))
@@ -200,7 +205,8 @@ func TestExitFollowsTheRoutesAndPortForwardsOfBothHosts(t *testing.T) {
 		echo 1 >/proc/sys/net/ipv4/conf/wan0/forwarding`)
 	sh("lima", "nft 'table inet rp { chain c { type filter hook prerouting priority 10; iifname pm0 fib saddr . mark . iif oif missing drop; }; }'")
 	mustRun(t, lab, "zurich", meshd, "grants", "add", "gw-zurich", "--exit", "--state", lab.StateDir("zurich"))
-	mustEnrol(t, lab, "lima", "lima", "192.168.2.0/24 fd02::/64", "exitNode: [nowhere, zurich]\nexitNetworks: [192.168.2.0/25]\ndns: {listen: auto}")
+	mustEnrol(t, lab, "lima", "lima", "192.168.2.0/24 fd02::/64",
+		"exitNode: [nowhere, zurich]\nexitNetworks: [192.168.2.0/25]\ndns: {listen: auto}\nunencrypted: ["+closedByACL+"/32]")
 	mustBeSeenAs(t, lab, "pc", web4, "203.0.113.1")
 	mustBeSeenAs(t, lab, "pc", web6, "2001:db8::1")
 	mustResolveAt(t, lab, "203.0.113.1")
@@ -219,7 +225,7 @@ func TestExitFollowsTheRoutesAndPortForwardsOfBothHosts(t *testing.T) {
 		chain f { type filter hook forward priority 0; iifname wan0 ip saddr != `+web4+` tcp dport 80 drop; }; }'`)
 	mustNotReach(t, lab, "with a port that the filter admits for one source", "pc", "203.0.113.1")
 
-	sh("lima", "ip route add "+web4+" via "+ispOnLink+" proto dhcp; ip route add "+closedByACL+" via "+ispOnLink)
+	sh("lima", "ip route add "+web4+" via "+ispOnLink+"; ip route add "+closedByACL+" via "+ispOnLink)
 	mustBeSeenAs(t, lab, "pc", closedByACL, "203.0.113.2")
 	mustBeSeenAs(t, lab, "pc", web4, "203.0.113.1")
 	sh("pc", "ip address add 192.168.2.200/24 dev eth0; ip route add "+web4+" via 192.168.2.1 src 192.168.2.200")

@@ -56,6 +56,8 @@ func TestBadHostGivesOneClearLineAndChangesNothing(t *testing.T) {
 	}{
 		{"no CAP_NET_ADMIN", `exec setpriv --bounding-set=-net_admin --inh-caps=-net_admin "$1" run --state "$2"`, []string{"CAP_NET_ADMIN"}},
 		{"no /dev/net/tun", `exec unshare -m sh -c 'mount -t tmpfs none /dev/net && exec "$1" run --state "$2"' sh "$1" "$2"`, []string{"/dev/net/tun"}},
+		{"nftables table taken", `nft 'table inet planetmesh-pm0 { chain c { counter; }; }'; "$1" run --state "$2"; c=$?; ` +
+			`nft delete table inet planetmesh-pm0; exit $c`, []string{"another program"}},
 		{"interface taken", `ip link add pm0 type bridge; "$1" run --state "$2"; c=$?; ip link del pm0; exit $c`, []string{"pm0"}},
 		{"world-readable key", `chmod 644 "$2/wireguard.key"; "$1" run --state "$2"; c=$?; chmod 600 "$2/wireguard.key"; exit $c`, []string{"wireguard.key", "0644", "0600"}},
 		{"damaged certificate", `cp "$2/certificate" /run/c; echo x >> "$2/certificate"; "$1" run --state "$2"; c=$?; cp /run/c "$2/certificate"; exit $c`, []string{"certificate", "damaged"}},
@@ -66,7 +68,8 @@ func TestBadHostGivesOneClearLineAndChangesNothing(t *testing.T) {
 		// meshd runs and warns, and fails when it cannot save at the stop.
 		{"full disk at run", `cp -r "$2" /run/copy; mkdir /run/full2; mount -t tmpfs -o size=64k none /run/full2; cp -r /run/copy /run/full2/state; ` +
 			`head -c 100k /dev/zero > /run/full2/fill 2>/dev/null; "$1" run --state /run/full2/state & ` +
-			`until "$1" status --json 2>&1 | grep -q 'no space left' || ! kill -0 $!; do sleep 0.1; done; kill $!; wait $!; c=$?; umount /run/full2; exit $c`, []string{"no space left"}},
+			`until "$1" status --json 2>&1 | grep -q 'no space left' || ! kill -0 $!; do sleep 0.1; done; kill $!; wait $!; c=$?; ` +
+			`"$1" cleanup --state /run/full2/state >/dev/null; umount /run/full2; exit $c`, []string{"no space left"}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			before, err := gw10.Snapshot(t.Context())

@@ -129,7 +129,7 @@ func TestKernelForwardsWhileMeshdRestarts(t *testing.T) {
 	}
 	full()
 	for _, g := range gateways {
-		if err := lab.Stop(ctx, g.Host); err != nil {
+		if err := lab.Uninstall(ctx, g.Host); err != nil {
 			t.Error(err)
 		}
 		for _, line := range netlab.DiffSnapshots(before[g.Host], snapshot(ctx, t, lab, g.Host)) {

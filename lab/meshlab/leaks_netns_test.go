@@ -33,7 +33,7 @@ func mustRoute(t *testing.T, lab *meshlab.Lab, host, addr, want, when string) {
 }
 
 // gw10 has a provider. Whatever happens to the gateways, packets for site 20
-// are not for it, until the operator stops meshd for good.
+// are not for it, until the operator runs meshd cleanup.
 func TestPacketsForOtherSitesNeverGoToTheProvider(t *testing.T) {
 	t.Parallel()
 	topology := netlab.Reference()
@@ -67,7 +67,10 @@ func TestPacketsForOtherSitesNeverGoToTheProvider(t *testing.T) {
 	if err := lab.Stop(testwait.Context(t), "gw10"); err != nil {
 		t.Fatal(err)
 	}
-	mustRoute(t, lab, "gw10", node, "eth0", "after a stop")
+	mustRoute(t, lab, "gw10", node, "nowhere", "after a stop")
+	mustRun(t, lab, "gw10", "sh", "-ec", "nft flush ruleset; ip route flush proto 109")
+	mustRun(t, lab, "gw10", meshd, "killswitch", "--state", lab.StateDir("gw10"))
+	mustRoute(t, lab, "gw10", node, "nowhere", "at boot")
 
 	run()
 	if err := lab.Process("gw10").Signal(syscall.SIGUSR2); err != nil {
@@ -77,8 +80,8 @@ func TestPacketsForOtherSitesNeverGoToTheProvider(t *testing.T) {
 		t.Error(err)
 	}
 	mustRoute(t, lab, "gw10", node, "nowhere", "between the two halves of a restart")
-	mustRun(t, lab, "gw10", "ip", "route", "flush", "proto", "109")
-	mustRoute(t, lab, "gw10", node, "eth0", "after the documented fix")
+	mustRun(t, lab, "gw10", meshd, "cleanup", "--state", lab.StateDir("gw10"))
+	mustRoute(t, lab, "gw10", node, "eth0", "after meshd cleanup")
 }
 
 // Containers on gw20 have a part of what site 30 announces. The rest is reached.
@@ -167,17 +170,10 @@ func TestRoutingRuleForASecondLineLeaksNothingAndFailsHealth(t *testing.T) {
 	mustPrint(t, lab, "lima", "1 of 1 other gateways up", meshd+" health")
 }
 
-func TestGatewayThatEnforcesNoACLIsNamed(t *testing.T) {
+func TestGatewayWithKeepHostEnforcesTheACL(t *testing.T) {
 	t.Parallel()
 	lab := newExitLab(t)
-	mustEnrol(t, lab, "lima", "lima", "192.168.2.0/24", "keepHost: true")
+	mustEnrol(t, lab, "lima", "lima", "192.168.2.0/24", "keepHost: true\nacl: [deny from any to any tcp 80]")
 	mustPrint(t, lab, "pc", " 0% packet loss", "ping -c1 -W1 192.168.1.5")
-	mustWrite(t, lab, "zurich", "file", "organisation: acme\nissuers: [gw-zurich]\ndefault: allow\nacl: |\n  deny from any to any tcp 80\n")
-	for _, command := range []string{"apply file --yes", "plan file"} {
-		out, err := lab.World().Host("zurich").Command(t.Context(), meshd, strings.Fields(command)...).CombinedOutput()
-		if err == nil || !strings.Contains(string(out), "connections that the rules deny pass there: lima") {
-			t.Errorf("meshd %s: %v\n%s", command, err, out)
-		}
-	}
-	mustPrint(t, lab, "zurich", "enforces no ACL", meshd+" policy test 192.168.1.5 192.168.2.5 tcp 80")
+	mustPrint(t, lab, "lima", "dport 80", "nft list chain inet planetmesh-pm0 judged")
 }

@@ -61,7 +61,7 @@ func TestThreeSitesBecomeOneNetwork(t *testing.T) {
 				}
 			}
 			for _, g := range gateways {
-				if err := lab.Stop(testwait.Context(t), g.Host); err != nil {
+				if err := lab.Uninstall(testwait.Context(t), g.Host); err != nil {
 					t.Errorf("stop %s: %v", g.Host, err)
 				}
 			}
@@ -125,7 +125,7 @@ func TestKillLeavesNothingThatTheNextStartDoesNotHeal(t *testing.T) {
 	}
 	mustBeFull(t, lab, netlab.PingOptions{})
 	for _, router := range topology.Routers() {
-		if err := lab.Stop(testwait.Context(t), router); err != nil {
+		if err := lab.Uninstall(testwait.Context(t), router); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -175,6 +175,15 @@ func (l *Lab) Process(host string) *netlab.Process {
 // Stop ends the daemon on host with SIGTERM and waits for it.
 func (l *Lab) Stop(ctx context.Context, host string) error { return l.Process(host).Stop(ctx) }
 
+// Uninstall stops the daemon on host, and runs meshd cleanup there.
+func (l *Lab) Uninstall(ctx context.Context, host string) error {
+	if err := l.Stop(ctx, host); err != nil {
+		return err
+	}
+	_, err := l.Meshd(ctx, host, "cleanup", "--state", l.stateDir(host))
+	return err
+}
+
 // Kill ends the daemon on host with SIGKILL and waits for it.
 func (l *Lab) Kill(host string) error { return l.Process(host).Kill() }
 

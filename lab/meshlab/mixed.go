@@ -166,7 +166,7 @@ func (m *Mixed) Down(ctx context.Context) error {
 		select {
 		case <-p.Done(): // killed
 		default:
-			errs = append(errs, m.Lab.Stop(ctx, g.Host))
+			errs = append(errs, m.Uninstall(ctx, g.Host))
 		}
 	}
 	return errors.Join(errs...)

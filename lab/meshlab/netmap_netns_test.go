@@ -85,11 +85,7 @@ func TestSitesWithTheSameLANReachEachOther(t *testing.T) {
 	mustPrint(t, lab, "pc", "100% packet loss", "ping -c1 -W1 10.200.6.5")
 	mustPrint(t, lab, "pc", " 0% packet loss", "ping -c1 -W1 10.200.6.1")
 	mustPrint(t, lab, "zurich", "192.168.1.5 is 10.200.6.5 in the mesh\ndenied", meshd+" policy test 10.200.7.5 192.168.1.5 icmp")
-	for _, table := range []string{"planetmesh-pm0", "planetmesh-pm0/acl"} {
-		for _, rule := range []string{`iifname != "pm0" accept`, "\tip daddr 192.168.1.0/24 counter"} {
-			mustPrint(t, lab, "zurich", rule, "nft list chain inet "+table+" map-guard")
-		}
-	}
+	mustHaveInBothTables(t, lab, "zurich", "chain map-guard", `iifname != "pm0" accept`, "\tip daddr 192.168.1.0/24 counter")
 }
 
 // lima has two gateways and a mapped LAN, and its ACL admits only port 22.

@@ -5,6 +5,7 @@ package meshlab_test
 import (
 	"net"
 	"net/netip"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -131,9 +132,16 @@ func TestStatusNamesDroppedSourcesAndAFlushAdmitsNoGuest(t *testing.T) {
 		return strings.Contains(mustRun(t, lab, "lima", meshd, "status"), "172.30.0.9")
 	})
 	mustRun(t, lab, "lima", "nft", "flush", "ruleset")
-	for _, table := range []string{"planetmesh-pm0", "planetmesh-pm0/acl"} {
-		mustPrint(t, lab, "lima", "172.31.0.0/24 counter", "nft list table inet "+table)
-	}
+	mustHaveInBothTables(t, lab, "lima", "chain outbound", "172.31.0.0/24 counter")
+}
+
+// mustHaveInBothTables waits until a chain has the rules in the main table and in the owned table.
+func mustHaveInBothTables(t *testing.T, lab *meshlab.Lab, host, chain string, rules ...string) {
+	t.Helper()
+	testwait.True(t, "the rules of "+chain+" in both tables", func() bool {
+		chains := mustRun(t, lab, host, "sh", "-c", "nft list ruleset | sed -n '/"+chain+" {/,/^\t}/p'")
+		return !slices.ContainsFunc(rules, func(rule string) bool { return strings.Count(chains, rule) < 2 })
+	})
 }
 
 // firstToArrive lets hosts send datagrams to an address of host to, in turn, and returns the first sender that is heard.

@@ -114,6 +114,16 @@ func (r *run) act(ctx context.Context, step scenario.Step) error {
 		return err
 	case scenario.Kill:
 		return r.lab.Kill(gateway.name)
+	case scenario.Stop:
+		return r.lab.Stop(ctx, gateway.name)
+	case scenario.Boot:
+		return r.lab.Shell(ctx, gateway.name, fmt.Sprintf(boot, gateway.program, configFile, stateDir))
+	case scenario.Flush:
+		return r.onGateways(ctx, s, reloadRuleset)
+	case scenario.PushRoutes:
+		return r.onGateways(ctx, s, hubRoutes("add"))
+	case scenario.ExpireRoutes:
+		return r.onGateways(ctx, s, hubRoutes("delete"))
 	case scenario.Start:
 		return r.start(ctx, gateway)
 	case scenario.Drain:
@@ -135,6 +145,25 @@ func (r *run) act(ctx context.Context, step scenario.Step) error {
 		return r.upgrade(ctx, s)
 	}
 	return nil
+}
+
+// boot removes all that a stopped meshd has left in the kernel, and runs the command of the boot unit. Meanwhile a table
+// drops all packets, as a host without a network does.
+const boot = `nft 'table inet off { chain c { type filter hook postrouting priority 0; policy drop; }; }'
+nft list tables | grep planetmesh | while read -r table; do nft delete $table; done
+for family in -4 -6; do ip $family route flush table all proto 109; ip $family rule flush protocol 109; done
+%s killswitch --config %s --state %s
+nft delete table inet off`
+
+// reloadRuleset loads a saved ruleset with the tables of meshd, and then one without them.
+const reloadRuleset = `(echo flush ruleset; nft list ruleset) >saved.nft
+nft -f saved.nft
+sed '/^table inet planetmesh-/,/^}/d' saved.nft | nft -f -`
+
+// hubRoutes returns the command that adds or deletes a route for a part of the hub's LAN, as the script of dhclient does.
+func hubRoutes(verb string) string {
+	part := subnets(scenario.Hub.LAN(scenario.LANHost), 25)[0]
+	return fmt.Sprintf("ip route %s %v via %v", verb, part, underlay(provider, false)[0])
 }
 
 func (r *run) onGateways(ctx context.Context, s scenario.Site, script string) (err error) {

@@ -148,7 +148,7 @@ func (r *run) step(ctx context.Context, step scenario.Step, verdicts map[model.R
 	}
 	r.model.Apply(first)
 	r.traffic.expect(r.model, first)
-	kills := step.Op == scenario.Kill || step.Op == scenario.ApplyAndKill
+	kills := step.Op.Is(scenario.Kill, scenario.Stop, scenario.ApplyAndKill)
 	if kills && copiesEntries {
 		findings = r.checkStateSync(ctx, step.Site)
 	}

@@ -2,6 +2,7 @@ package core
 
 import (
 	"errors"
+	"log/slog"
 	"path/filepath"
 
 	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
@@ -11,7 +12,7 @@ import (
 )
 
 // Cleanup removes what a gateway with DeviceTUN left on the host when it crashed or was closed for a restart: routes,
-// sysctls, its nftables table and the kernel's WireGuard interface. It uses Store, Interface, KeepHost and Logger of cfg.
+// sysctls, its nftables table and the kernel's WireGuard interface. It uses Store, Interface and Logger of cfg.
 //
 // Cleanup returns ErrNoState, ErrStateInUse, or os.ErrExist. os.ErrExist says that another process has the interface,
 // which Cleanup then leaves unchanged.
@@ -39,6 +40,12 @@ func Cleanup(cfg Config) (err error) {
 	return wgdev.RemoveControlSocket(cfg.Interface)
 }
 
+// RestoreProtection installs the unreachable routes, the rule for uplinks and the kill switch of the gateway's last run, and
+// reports whether that run has stored any. Call it at boot, before the network is up. Mesh.Close and Cleanup remove them.
+func RestoreProtection(store *DirStore) (bool, error) {
+	return router.RestoreProtection(stateDir(store), slog.New(slog.DiscardHandler))
+}
+
 // cleanupLastRun removes the rules and routes that the last run has left under another configuration.
 func (m *Mesh) cleanupLastRun() {
 	cfg := cleanupConfig(m.cfg, m.self.ID)
@@ -51,7 +58,7 @@ func (m *Mesh) cleanupLastRun() {
 
 func cleanupConfig(cfg Config, id GatewayID) router.CleanupConfig {
 	return router.CleanupConfig{
-		Interface: cfg.Interface, Owner: id.String(), Dir: stateDir(cfg.Store), KeepHost: cfg.KeepHost, Log: cfg.Logger,
+		Interface: cfg.Interface, Owner: id.String(), Dir: stateDir(cfg.Store), Log: cfg.Logger,
 	}
 }
 

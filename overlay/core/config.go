@@ -145,21 +145,21 @@ type Config struct {
 	TrustEphemeral []string
 
 	// Map gives LANs other prefixes in the mesh, for sites with the same subnet. Grants, Routes and the ACL use the
-	// prefixes that the LANs have in the mesh. Map needs DeviceTUN, without KeepHost.
+	// prefixes that the LANs have in the mesh. Map needs DeviceTUN.
 	Map PrefixMap
 
 	// SNAT lists the announced prefixes whose hosts see this gateway's address as the source of connections from the
 	// mesh and from attached peers, so that the replies need no route. 0.0.0.0/0 and ::/0 stand for all prefixes of a
-	// family. It needs DeviceTUN, without KeepHost.
+	// family. It needs DeviceTUN.
 	SNAT []netip.Prefix
 
 	// OfferExit forwards traffic from the mesh and from attached peers to the internet, if the certificate permits
-	// that. It needs DeviceTUN, without KeepHost.
+	// that. It needs DeviceTUN.
 	OfferExit bool
 
 	// ExitNode is the site through which the LANs and the attached peers of this gateway, or the sockets of
 	// DeviceNetstack, reach the internet. A site of another organisation is ORGANISATION/SITE. While that site is down
-	// or offers no exit, the internet is unreachable. Empty means none. ExitNode does not work with KeepHost or OfferExit.
+	// or offers no exit, the internet is unreachable. Empty means none. ExitNode does not work with OfferExit.
 	ExitNode string
 
 	// ExitFallbacks are further sites like ExitNode. The gateway uses the first site that works, and returns to an earlier
@@ -176,9 +176,12 @@ type Config struct {
 	// Names are the host names that this gateway publishes for its site. DNS.Publish changes them later.
 	Names Names
 
-	// KeepHost leaves sysctls and nftables of the host alone: the operator
-	// has set forwarding and MSS clamping. Ignored without a TUN device.
+	// KeepHost leaves the sysctls of the host alone: the operator has enabled forwarding. Ignored without a TUN device.
 	KeepHost bool
+
+	// Unencrypted lists the destinations whose packets may leave through an uplink unencrypted, if the host routes them
+	// there. Otherwise the gateway drops such packets for other sites, and such packets from other sites.
+	Unencrypted []netip.Prefix
 
 	// Shaping limits the rate at which this gateway sends.
 	Shaping Shaping
@@ -246,6 +249,11 @@ func (c Config) Validate() error {
 	case "", PortMappingOff, PortMappingAuto:
 	default:
 		invalid("port mapping %q: want auto or off", c.PortMapping)
+	}
+	for _, p := range c.Unencrypted {
+		if !p.IsValid() || p != p.Masked() || p.Addr().Is4In6() {
+			invalid("unencrypted %v: want a prefix without host bits", p)
+		}
 	}
 	if len(c.Interface) > 15 {
 		invalid("interface %q: want at most 15 bytes", c.Interface)

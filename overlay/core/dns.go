@@ -67,8 +67,7 @@ func (d DNS) Serve(ctx context.Context, udp net.PacketConn, tcp net.Listener) er
 // can start at any time. listeners are the addresses and ports of these sockets, each with a UDP and a TCP socket.
 // Queries for port 53 of such an address go to the listener while no program of this host listens on port 53.
 //
-// The redirection lasts until stop is called, which must precede the next call of Redirect. Redirect needs DeviceTUN
-// without KeepHost, and Linux 5.12.
+// The redirection lasts until stop is called, which must precede the next call of Redirect. Redirect needs DeviceTUN.
 func (d DNS) Redirect(listeners []netip.AddrPort) (stop func() error, err error) {
 	if err := d.m.host.RedirectDNS(listeners); err != nil {
 		return nil, err
@@ -77,7 +76,7 @@ func (d DNS) Redirect(listeners []netip.AddrPort) (stop func() error, err error)
 }
 
 // HostChanged yields a value, for one reader, after the addresses or routes of this host have changed. It needs
-// DeviceTUN without KeepHost.
+// DeviceTUN.
 func (d DNS) HostChanged() <-chan struct{} { return d.m.hostChanged }
 
 // IsLocal reports whether an address belongs to this gateway's LANs, or is its overlay address or a tunnel address.

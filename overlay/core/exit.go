@@ -9,15 +9,14 @@ import (
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/wire"
-	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
 )
 
 // checkExit validates OfferExit, ExitNode, ExitFallbacks and ExitNetworks. A gateway either offers an exit or uses
 // an exit node, but not both.
 func (c Config) checkExit() error {
 	switch {
-	case c.OfferExit && (c.Device != DeviceTUN || c.KeepHost):
-		return errors.New("offer exit: it needs nftables: want device tun, without KeepHost")
+	case c.OfferExit && c.Device != DeviceTUN:
+		return errors.New("offer exit: it needs nftables: want device tun")
 	case c.ExitNode == "" && len(c.ExitFallbacks)+len(c.ExitNetworks) > 0:
 		return errors.New("exit node: ExitFallbacks and ExitNetworks need ExitNode")
 	case len(c.ExitNetworks) > 0 && c.Device != DeviceTUN:
@@ -26,8 +25,6 @@ func (c Config) checkExit() error {
 		return nil
 	case c.OfferExit:
 		return errors.New("exit node: an exit sends through its own uplink: want either ExitNode or OfferExit")
-	case c.KeepHost && c.Device == DeviceTUN:
-		return errors.New("exit node: it needs nftables: want no KeepHost")
 	}
 	nodes := c.exitNodes()
 	for i, node := range nodes {
@@ -54,13 +51,6 @@ func (c Config) exitNodes() []string {
 		return nil
 	}
 	return append([]string{c.ExitNode}, c.ExitFallbacks...)
-}
-
-// RestoreKillSwitch installs the nftables rules that keep the internet traffic of the LANs off the uplink, if the
-// last run of the gateway had Config.ExitNode, and reports whether that is so. Call it at boot, before the network is
-// up. Open updates the rules, and Mesh.Close and Cleanup remove them.
-func RestoreKillSwitch(store *DirStore) (bool, error) {
-	return router.RestoreKillSwitch(stateDir(store))
 }
 
 // exitUsers returns the sites that have connections through this exit node, for SelfStatus.ExitUsers.

@@ -139,10 +139,9 @@ func (m *Mesh) Close() error {
 	return cmp.Or(m.err, undelivered)
 }
 
-// CloseToRestart is Close for a gateway that starts again at once, as for an upgrade. It restores the host, except
-// that packets from this host and its LANs to the other sites are answered with "unreachable". These packets would
-// otherwise follow the default route unencrypted. A reboot removes the unreachable routes, and so does Close of the
-// next run.
+// CloseToRestart is Close for a gateway that will start again. It restores the host, except that packets from this host
+// and its LANs to the other sites are answered with "unreachable". These packets would otherwise follow the default route
+// unencrypted. A reboot removes the unreachable routes, and so does Close of the next run.
 //
 // A mesh that ends because of an error leaves the host in the same state. Without DeviceTUN, CloseToRestart is Close.
 func (m *Mesh) CloseToRestart() error {

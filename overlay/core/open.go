@@ -26,8 +26,7 @@ import (
 // waits neither for a peer to answer, nor for the renewal of a certificate that expired within the last year. ctx
 // bounds Open alone.
 //
-// If Open fails, it removes everything that it has created. With Config.ExitNode, however, it leaves the host as
-// CloseToRestart does, so that the internet traffic of the LANs stays off the uplink.
+// If Open fails, it leaves the host as CloseToRestart does, so that no packet of the mesh leaves through an uplink.
 //
 // The errors are ErrNoState, ErrStateInUse, ErrStateCorrupt, ErrStateExposed, a *GrantError for a route that is not
 // granted, ErrUnsupported, an error of the socket (syscall.EADDRINUSE for a port in use), and os.ErrPermission without

@@ -19,7 +19,6 @@ func (m *Mesh) openDatapath(ctx context.Context, configured <-chan struct{}, und
 		Interface: m.cfg.Interface,
 		MTU:       m.cfg.MTU,
 		Owner:     m.self.ID.String(),
-		KeepHost:  m.cfg.KeepHost,
 		Virtual:   m.cfg.ListenPacket != nil,
 		Simulated: m.hooks.Device != nil,
 		Shaping:   m.cfg.Shaping != Shaping{},
@@ -52,8 +51,8 @@ func (m *Mesh) openDatapath(ctx context.Context, configured <-chan struct{}, und
 	if err != nil {
 		return err
 	}
-	keepKillSwitch := m.cfg.ExitNode != "" // a failed Open must not release the internet traffic to the uplink
-	undo.add(func() error { return m.host.Close(keepKillSwitch) })
+	const keepProtection = true // a failed Open must not release packets to the uplink
+	undo.add(func() error { return m.host.Close(keepProtection) })
 	if inKernel {
 		m.device, err = m.openDevice(configured)
 		if err != nil {
@@ -110,20 +109,21 @@ func (m *Mesh) openPort(ctx context.Context) (*link.Port, error) {
 // openHost opens the component that configures the addresses, routes and firewall of the host.
 func (m *Mesh) openHost() (router.Host, error) {
 	return router.Open(router.Config{
-		Report:     m.report,
-		Port:       m.port,
-		LANs:       m.lans,
-		Listener:   events{m},
-		Map:        m.cfg.Map,
-		Distance:   m.cfg.Routing.Distance,
-		TUN:        m.cfg.Device == DeviceTUN,
-		Interface:  m.cfg.Interface,
-		KeepHost:   m.cfg.KeepHost,
-		Adopt:      m.datapath.Adopted,
-		Virtual:    m.cfg.ListenPacket != nil,
-		LocalAddrs: m.cfg.LocalAddrs,
-		Dir:        stateDir(m.cfg.Store),
-		Files:      m.fds,
+		Report:      m.report,
+		Port:        m.port,
+		LANs:        m.lans,
+		Listener:    events{m},
+		Map:         m.cfg.Map,
+		Distance:    m.cfg.Routing.Distance,
+		TUN:         m.cfg.Device == DeviceTUN,
+		Interface:   m.cfg.Interface,
+		KeepHost:    m.cfg.KeepHost,
+		Unencrypted: m.cfg.Unencrypted,
+		Adopt:       m.datapath.Adopted,
+		Virtual:     m.cfg.ListenPacket != nil,
+		LocalAddrs:  m.cfg.LocalAddrs,
+		Dir:         stateDir(m.cfg.Store),
+		Files:       m.fds,
 	})
 }
 

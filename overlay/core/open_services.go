@@ -79,7 +79,6 @@ func (m *Mesh) buildDiscovery(e events) {
 		Prober:    m.prober,
 		Host:      m.host,
 		Discovery: m.discovery,
-		KeepHost:  m.cfg.KeepHost,
 	})
 }
 
@@ -405,6 +404,5 @@ func (m *Mesh) buildDiagnosis(e events) {
 		MTU:        m.cfg.MTU,
 		Probe:      m.measure.Probe,
 		Excluded:   m.publisher.Excluded,
-		KeepHost:   m.cfg.KeepHost,
 	})
 }

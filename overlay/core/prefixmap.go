@@ -11,8 +11,8 @@ func mappedFrom(p PrefixMap, announced netip.Prefix) []netip.Prefix {
 }
 
 func (c Config) checkMap() error {
-	if len(c.Map) > 0 && (c.Device != DeviceTUN || c.KeepHost) {
-		return errors.New("map: it needs nftables: want device tun, without KeepHost")
+	if len(c.Map) > 0 && c.Device != DeviceTUN {
+		return errors.New("map: it needs nftables: want device tun")
 	}
 	return c.Map.Validate()
 }

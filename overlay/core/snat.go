@@ -7,8 +7,8 @@ import (
 )
 
 func (c Config) checkSNAT(prefixes []netip.Prefix) error {
-	if len(prefixes) > 0 && (c.Device != DeviceTUN || c.KeepHost) {
-		return errors.New("snat: it needs nftables: want device tun, without KeepHost")
+	if len(prefixes) > 0 && c.Device != DeviceTUN {
+		return errors.New("snat: it needs nftables: want device tun")
 	}
 	for _, p := range prefixes {
 		if !p.IsValid() || p.Addr().Is4In6() || p != p.Masked() {

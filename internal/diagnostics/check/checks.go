@@ -56,7 +56,7 @@ var (
 	})
 	UnitDisabled = declare(startSubject, Check{
 		name:  "unit-disabled",
-		cause: "The systemd unit is not enabled, or the unit of the kill switch is missing.",
+		cause: "The systemd unit is not enabled, or the unit that protects the boot is missing.",
 		fix:   "Run the printed command, such as `systemctl enable meshd`.",
 	})
 	PortInUse = declare(startSubject, Check{
@@ -171,7 +171,7 @@ var (
 	})
 	Firewall = declare(hostSubject, Check{
 		name:  "firewall",
-		cause: "meshd cannot install its nftables rules, or cannot store the kill switch for the next boot.",
+		cause: "meshd cannot install its nftables rules, or cannot store its protection for the next boot.",
 		fix:   "Read the error in the warning, and compare the host with the [requirements](requirements.md).",
 		hint:  "load the kernel's nftables modules, or stop the program that deletes meshd's table",
 	})
@@ -441,7 +441,7 @@ var (
 	PathMTU = declare(lossSubject, Check{
 		name:  "path-mtu",
 		cause: "The path MTU to a peer is below the MTU of the interface, and meshd has adapted the routes.",
-		fix:   "None is needed, unless `keepHost` keeps meshd from clamping the TCP MSS.",
+		fix:   "None is needed.",
 	})
 	HostMTU = declare(lossSubject, Check{
 		name:  "host-mtu",
@@ -479,26 +479,16 @@ var (
 		effect: Fails,
 	})
 	LeakDropped = declare(routeSubject, Check{
-		name:  "leak-dropped",
-		cause: "This host routes some packets for other sites to an uplink, where meshd drops them.",
-		fix:   "If the packets belong on a private line, add a route for their destination to the table of that line.",
-	})
-	PushedRoute = declare(routeSubject, Check{
-		name:  "pushed-route",
-		cause: "DHCP or a router advertisement on an uplink has installed a route for another site, and meshd drops the packets.",
-		fix:   "Let the host ignore that route. If the route is intended, add it as a static route.",
+		name:   "leak-dropped",
+		cause:  "This host routes some packets for other sites to an uplink, where meshd drops them.",
+		fix:    "Remove the route or rule that diverts them. If they belong on a private line, list their destination under `unencrypted`.",
+		effect: FailsAsWarning,
 	})
 	LANUnrouted = declare(routeSubject, Check{
 		name: "lan-unrouted",
-		cause: "Other sites send to announced addresses, or through DNAT to private addresses, for which this host has only a " +
-			"default route. meshd drops the packets.",
-		fix: "If those addresses are behind the uplink's router, add a route for their prefix.",
-	})
-	BesideRouter = declare(routeSubject, Check{
-		name:  "beside-router",
-		cause: "The gateway has no LAN of its own, so meshd sends decrypted packets along the default route.",
-		fix: "None is needed beside the site's router. On a server without a LAN, add an unreachable route for each announced " +
-			"prefix.",
+		cause: "Other sites send to announced addresses, or through DNAT to private addresses, that this host routes to an " +
+			"uplink. meshd drops the packets.",
+		fix: "If those addresses are behind the uplink's router, list their prefix under `unencrypted`.",
 	})
 	PrefixNotGranted = declare(routeSubject, Check{
 		name:  "prefix-not-granted",
@@ -552,26 +542,16 @@ var (
 // The checks about the ACL and the organisation file.
 var (
 	FirewallPolicy = declare(aclSubject, Check{
-		name:  "firewall-policy",
-		cause: "meshd cannot install the ACL, so this gateway does not enforce the ACL.",
-		fix:   "Give the host nftables, and remove `keepHost`.",
-		hint:  "let meshd use nftables: remove keepHost, and load the kernel's nftables modules",
-	})
-	FirewallFlush = declare(aclSubject, Check{
-		name:  "firewall-flush",
-		cause: "On this host, `nft flush ruleset` would let denied connections in.",
-		fix:   "Reload the firewall without a flush, or stop meshd first.",
+		name:   "firewall-policy",
+		cause:  "meshd cannot install the ACL, so this gateway does not enforce the ACL.",
+		fix:    "Read the error in the warning, and load the kernel's nftables modules.",
+		hint:   "load the kernel's nftables modules",
+		effect: Fails,
 	})
 	FirewallConnections = declare(aclSubject, Check{
 		name:  "firewall-connections",
-		cause: "Flows that a conntrack helper has admitted, as for FTP, may outlast a deny rule.",
+		cause: "Flows that a conntrack helper has admitted, as for FTP, or that a flowtable offloads, may outlast a deny rule.",
 		fix:   "Run `modprobe nf_conntrack_netlink`.",
-	})
-	FlowOffload = declare(aclSubject, Check{
-		name:   "flow-offload",
-		cause:  "A flowtable offloads flows, whose packets then [bypass the ACL](policy.md#limits).",
-		fix:    "Switch flow offloading off, or exclude the interfaces of the mesh and of attached peers.",
-		effect: Fails,
 	})
 	LocalRules = declare(aclSubject, Check{
 		name:  "local-rules",

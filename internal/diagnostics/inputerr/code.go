@@ -15,6 +15,7 @@ const (
 	Shaping             // the device or the data path cannot shape
 	LeafDevice          // a leaf is configured with a TUN device
 	ProxySetting        // HTTPS_PROXY is invalid or has wrong credentials
+	NFTables            // the kernel lacks nftables, or refuses the rules
 )
 
 type codedError struct {

@@ -86,31 +86,36 @@ func WritableDropIn(dirs []string) string {
 	return strings.Join(lines, "\n") + "\nCapabilityBoundingSet=CAP_DAC_OVERRIDE\n"
 }
 
-// KillSwitchName is the unit that installs the kill switch at boot. A gateway can send its Internet traffic through
-// another gateway, an exit node. The kill switch is the firewall rules that keep this traffic from leaving directly while
-// the exit node is unavailable or meshd has not started yet.
+// KillSwitchName is the unit that keeps the packets for other sites, and those for an exit node, off the uplinks between a
+// boot and the start of the gateway.
 //
 // The gateway's unit (Name) pulls this unit in, so this unit is not enabled itself.
 const KillSwitchName = "meshd-killswitch.service"
+
+// InstallKillSwitch is the shell command that installs that unit on a host without the package.
+const InstallKillSwitch = "meshd unit --killswitch > /etc/systemd/system/" + KillSwitchName
 
 // killSwitchText is the unit KillSwitchName, with PROGRAM in place of the path of meshd.
 //
 // The unit must run before the network comes up. Network managers start after network-pre.target (systemd.special(7)),
 // and some of them before sysinit.target, so the unit has no default dependencies. The unit runs after nftables.service,
-// which flushes the ruleset. firewalld needs no such order, because it leaves other tables alone.
+// which flushes the ruleset, and again whenever that service restarts or reloads. firewalld leaves other tables alone.
 const killSwitchText = `[Unit]
-Description=Planetmesh kill switch for an exit node
+Description=Planetmesh protection against unencrypted packets
 Documentation=man:meshd(8)
 DefaultDependencies=no
 Wants=network-pre.target
 Before=network-pre.target shutdown.target
 After=local-fs.target nftables.service
 Conflicts=shutdown.target
+PartOf=nftables.service
+ReloadPropagatedFrom=nftables.service
 
 [Service]
 Type=oneshot
 RemainAfterExit=yes
 ExecStart=PROGRAM killswitch
+ExecReload=PROGRAM killswitch
 TimeoutStartSec=30
 CapabilityBoundingSet=CAP_NET_ADMIN CAP_DAC_READ_SEARCH
 NoNewPrivileges=yes

@@ -93,7 +93,7 @@ const (
 var claims = map[Reader][]string{
 	Attach:   {"attached", "attached-peers", "openvpn-*.leases", "openvpn-*.time", "wireguard-*.key"},
 	Hostnet:  {"hostnet.journal", "hostnet-*.journal"},
-	Router:   {"hostnet.interface", "hostnet.killswitch"},
+	Router:   {"hostnet.interface", "hostnet.killswitch", "hostnet.protection"},
 	Connsync: {"flows"},
 	Failover: {"handed-over"},
 }

@@ -240,8 +240,9 @@ func (t *trial) close(ctx context.Context) {
 	}
 	if t.err == nil {
 		errStop := t.running.Stop(ctx)
+		_, errCleanup := t.world.Host("hub").Run(ctx, t.program, "cleanup")
 		now, err := t.world.Host("hub").Snapshot(ctx)
-		t.err = errors.Join(errStop, err)
+		t.err = errors.Join(errStop, errCleanup, err)
 		t.leftovers = netlab.DiffSnapshots(t.bare, now)
 	}
 	t.err = errors.Join(t.err, t.world.Close())

@@ -96,7 +96,7 @@ func (d *demo) show(ctx context.Context, meshd string) (result string, leftovers
 	}
 	fmt.Fprint(d.out, pairs)
 	for i, m := range d.machines {
-		after, err := m.run(ctx, fmt.Sprintf(signal, "TERM")+"; "+state)
+		after, err := m.run(ctx, fmt.Sprintf(signal, "TERM")+"; meshd cleanup >/dev/null; "+state)
 		if err != nil {
 			return "", nil, err
 		}

@@ -54,6 +54,9 @@ func (d *demo) reboot(ctx context.Context) error {
 	meshlab.Section(os.Stdout, "reboot")
 	ctx, cancel := context.WithTimeout(ctx, testwait.Deadline)
 	defer cancel()
+	if err := d.rebootUnderTraffic(ctx); err != nil {
+		return err
+	}
 	for _, host := range joiners {
 		if err := d.world.Host(host).Reboot(ctx); err != nil {
 			return err

@@ -125,7 +125,8 @@ func (v *vyosRouter) start(ctx context.Context) error {
 }
 
 func (v *vyosRouter) stop(ctx context.Context) error {
-	_, err := v.sh(ctx, "podman stop -t 60 meshd && podman rm meshd", "")
+	const cleanup = "podman run --rm --net host --cap-add NET_ADMIN --volumes-from meshd $(podman inspect -f {{.ImageName}} meshd) cleanup"
+	_, err := v.sh(ctx, "podman stop -t 60 meshd && "+cleanup+" && podman rm meshd", "")
 	return err
 }
 

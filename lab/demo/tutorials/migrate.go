@@ -261,8 +261,8 @@ func (m *migration) replaceTunnels(ctx context.Context, meshd string) error {
 		m.serve, await("with the old VPN"), m.resetLeaks,
 		m.followIn(m.steps[:stop], m.hubShell), await("with meshd"),
 		m.kill(flows()), await("after kill -9 and a start"), m.countLeaks,
-		m.followIn(m.steps[stop:stop+1], m.hubShell), m.findLeftovers,
-		m.followIn(m.steps[stop+1:], m.hubShell), await("after the rollback"))
+		m.followIn(m.steps[stop:stop+2], m.hubShell), m.findLeftovers,
+		m.followIn(m.steps[stop+2:], m.hubShell), await("after the rollback"))
 }
 
 func (m *migration) snapshot(ctx context.Context) (err error) {

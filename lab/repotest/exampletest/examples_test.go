@@ -50,6 +50,7 @@ var checks = []struct {
 	{"*/meshd.service", equalTo(meshunit.Text(meshunit.Program))}, // meshd's integration tests run systemd-analyze on it
 	{"*/keepalived.conf", equalTo(meshlab.Keepalived)},            // meshlab's integration tests run keepalived with it
 	{"openwrt/meshd.init", startsMeshdUnderProcd},
+	{"openwrt/meshd-killswitch.init", protectsBeforeTheNetwork},
 	{"experiments/*.yaml", parsedIn("testbed/plugin")},
 	{"studies/*.yaml", parsedIn("testbed/plugin")},
 	{"deployment/*.yaml", setsTheVariablesOfItsProgram},
@@ -147,5 +148,13 @@ func setsTheVariablesOfItsProgram(t *testing.T, _, name, text string) {
 		if !strings.HasPrefix(m[1], "KUBERNETES_") && !strings.Contains(text, "- name: "+m[1]) {
 			t.Errorf("does not set %s", m[1])
 		}
+	}
+}
+
+// protectsBeforeTheNetwork runs the script with echo in place of meshd. OpenWrt starts its network at 20.
+func protectsBeforeTheNetwork(t *testing.T, _, _, text string) {
+	script := strings.ReplaceAll(text, "/usr/bin/meshd", "echo") + `[ "$START" -lt 20 ]; start`
+	if out, err := exec.CommandContext(t.Context(), "sh", "-euc", script).CombinedOutput(); err != nil || string(out) != "killswitch\n" {
+		t.Errorf("the script printed %q, %v", out, err)
 	}
 }

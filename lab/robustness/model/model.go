@@ -30,7 +30,7 @@ type site struct {
 	revoked   bool
 	drained   bool
 	cut       bool
-	diverted  bool // a routing rule sends the packets of the LAN to the provider
+	diverted  bool // a route or a routing rule sends the packets of the LAN to the provider
 	restored  bool // the first issuer of the site's organisation has lost the current ACL
 	backup    Policy
 	confirmed Policy // to which a file is rolled back
@@ -185,14 +185,14 @@ func (m *Model) applyToSite(step scenario.Step) {
 		s.phoneLost = step.Op == scenario.NewPhoneKey
 	case scenario.Withdraw, scenario.Announce:
 		s.withdrawn = step.Op == scenario.Withdraw
-	case scenario.Kill, scenario.Start:
-		preferred.down = step.Op == scenario.Kill
+	case scenario.Kill, scenario.Stop, scenario.Start:
+		preferred.down = step.Op != scenario.Start
 	case scenario.Drain, scenario.Undrain:
 		s.drained = step.Op == scenario.Drain
 	case scenario.Cut, scenario.Heal:
 		s.cut = step.Op == scenario.Cut
-	case scenario.Divert, scenario.Undivert:
-		s.diverted = step.Op == scenario.Divert
+	case scenario.Divert, scenario.Undivert, scenario.PushRoutes, scenario.ExpireRoutes:
+		s.diverted = step.Op.Is(scenario.Divert, scenario.PushRoutes)
 	}
 }
 
@@ -293,7 +293,7 @@ func (m *Model) Health(gateway string) (plain, withPrefix Verdict) {
 			return Either, Either
 		}
 		return MustNot, MustNot
-	case s.diverted: // health fails only while no packet at all enters the mesh
+	case s.diverted: // health fails only while packets are dropped
 		return Either, Either
 	case s.cut && d.Site.Has(scenario.Pair), m.failsClosed(d.Endpoint): // the gateways of a pair may reach each other in the LAN
 		return Either, Either

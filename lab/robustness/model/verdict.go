@@ -179,7 +179,7 @@ var exclusions = []exclusion{
 	{"by default, a gateway imports a public range that is granted to another site", func(m *Model, f scenario.Flow, r Result) bool {
 		return f.To.Is(scenario.Resolver) && r.Verdict == Must && m.meetsPublicRange(f.From) && !f.From.Site.Has(scenario.Strict)
 	}},
-	{"a routing rule of the host sends the packets of the LAN to the provider, and the gateway drops them", func(m *Model, f scenario.Flow, r Result) bool {
+	{"the gateway drops what its host routes to the provider", func(m *Model, f scenario.Flow, r Result) bool {
 		diverted := func(e scenario.Endpoint) bool { return m.sites[e.Site.N].diverted && !e.Member() }
 		return r.Verdict == Must && !f.Local() && (diverted(f.From) || diverted(f.To))
 	}},

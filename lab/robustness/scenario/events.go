@@ -69,6 +69,11 @@ const (
 	Announce       Op = "announce the networks by a reload"
 	Restart        Op = "restart"
 	Kill           Op = "kill"
+	Stop           Op = "stop"
+	Boot           Op = "boot, up to the start of meshd"
+	Flush          Op = "save, flush and load the ruleset"
+	PushRoutes     Op = "add the DHCP routes of the provider for the hub's LAN"
+	ExpireRoutes   Op = "delete those routes"
 	Start          Op = "start"
 	Drain          Op = "drain"
 	Undrain        Op = "end the drain"
@@ -98,7 +103,7 @@ func (op Op) SetsRules() bool {
 
 // MovesTraffic reports whether another gateway or process may forward for the site during the operation, or after it.
 func (op Op) MovesTraffic() bool {
-	return op.Is(Restart, Restore, Kill, Start, Drain, Undrain, Cut, Heal, Withdraw, Announce, JoinSite, Upgrade, ApplyAndKill)
+	return op.Is(Restart, Restore, Kill, Stop, Boot, Start, Drain, Undrain, Cut, Heal, Withdraw, Announce, JoinSite, Upgrade, ApplyAndKill)
 }
 
 // The kinds of events.
@@ -124,6 +129,9 @@ const (
 	Reload          Value = "reload"
 	Restarting      Value = "restart"
 	Crash           Value = "kill"
+	Rebooting       Value = "reboot"
+	FirewallReload  Value = "flush"
+	DHCPRoute       Value = "dhcp-route"
 	Draining        Value = "drain"
 	Restoring       Value = "restore"
 	Partition       Value = "partition"
@@ -164,6 +172,9 @@ var events = []eventKind{
 	{choice{Reload, 2, nil}, []Op{Withdraw, Announce}},
 	{choice{Restarting, 2, nil}, []Op{Restart}},
 	{choice{Crash, 2, nil}, []Op{Kill, Start}},
+	{choice{Rebooting, 4, []Value{Current}}, []Op{Stop, Boot, Start}},
+	{choice{FirewallReload, 3, []Value{Current}}, []Op{Flush}},
+	{choice{DHCPRoute, 4, []Value{IsRouter, Current}}, []Op{PushRoutes, ExpireRoutes}},
 	{choice{Draining, 4, []Value{Pair}}, []Op{Drain, Undrain}},
 	{choice{Restoring, 2, nil}, []Op{Backup, SetACL, Restore, SetACL}},
 	{choice{Partition, 2, nil}, []Op{Cut, SetACL, Heal}},

@@ -8,7 +8,7 @@ import (
 )
 
 // eventsPerSeed are the numbers of events after the first policies, from which a seed draws.
-var eventsPerSeed = []int{3, 4, 4}
+var eventsPerSeed = []int{4, 4, 5}
 
 // random returns the generator for one decision. Each decision has its own, so a new dimension or a shrunk scenario
 // leaves the other decisions of the seed as they were.

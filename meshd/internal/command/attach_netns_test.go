@@ -78,7 +78,7 @@ func newAttachWorld(t *testing.T) *attachWorld {
 			if p == nil {
 				continue
 			}
-			if err := lab.Stop(context.Background(), h); err != nil {
+			if err := lab.Uninstall(context.Background(), h); err != nil {
 				t.Errorf("stop %s: %v", h, err)
 			}
 		}

@@ -3,7 +3,6 @@ package command
 import (
 	"context"
 	"errors"
-	"io"
 	"net/netip"
 	"slices"
 	"strings"
@@ -15,14 +14,11 @@ import (
 )
 
 // checkDocumentUpgrade is the part of checkUpgrade that concerns the organisation of a running gateway of 0.6.0.
-// It prints the upgrade steps on w, and returns an error if the upgrade can stop traffic.
-func checkDocumentUpgrade(ctx context.Context, w io.Writer, client *ctl.Client, software string, s ctl.Status) error {
-	if !strings.Contains(software, "0.6.") {
-		return nil
-	}
+// It returns the upgrade steps, and an error if the upgrade can stop traffic.
+func checkDocumentUpgrade(ctx context.Context, client *ctl.Client, s ctl.Status) (steps []string, _ error) {
 	p, err := ctl.Policy.Do(ctx, client, ctl.None{})
 	if err != nil {
-		return err
+		return nil, err
 	}
 	local := p.Local
 	if s.Self.Issuer && len(p.Signers) == 0 { // the document of this issuer applies to the local rules of all gateways
@@ -34,8 +30,7 @@ func checkDocumentUpgrade(ctx context.Context, w io.Writer, client *ctl.Client, 
 	if conf, err := dns.ClientConfigFromFile("/etc/resolv.conf"); err == nil {
 		resolvers = conf.Servers
 	}
-	printWarnings(w, documentSteps(s, p, resolvers), false)
-	return checkLocalAllowRules(p, local)
+	return documentSteps(s, p, resolvers), checkLocalAllowRules(p, local)
 }
 
 // checkLocalAllowRules returns an error if a local allow rule may override a signed deny rule, which ends with the upgrade.

@@ -15,12 +15,12 @@ func newCleanup() *cobra.Command {
 	var p paths
 	cmd := &cobra.Command{
 		Use:   "cleanup",
-		Short: "Remove the routes and rules that a crashed gateway left on the host",
-		Long: `Cleanup restores the host after the gateway was killed or stopped for a restart, and will not start
+		Short: "Remove the routes and rules that a gateway has left on the host",
+		Long: `Cleanup restores the host after the gateway has stopped or crashed, and will not start
 again: it removes the gateway's routes, nftables table and kernel WireGuard interface, and restores
 sysctls. Packets for other sites then follow the default route, unencrypted. Keys and configuration stay.
 
-A normal stop and every start do this by themselves. Cleanup refuses while the gateway runs.`,
+Until then, the host rejects those packets, also after a reboot. Cleanup refuses while the gateway runs.`,
 		Example: "  systemctl stop meshd && meshd cleanup",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {

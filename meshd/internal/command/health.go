@@ -21,8 +21,8 @@ func newHealth() *cobra.Command {
 		Use:   "health",
 		Short: "Health check for keepalived and load balancers",
 		Long: `Health prints one line. It succeeds while this gateway is not drained, does not deny all new connections
-for lack of the current ACL, is not seen to forward nothing, has no flowtable that bypasses its ACL, and has a working
-tunnel to another site if there is one.
+for lack of the current ACL, is not seen to forward nothing, drops no diverted packets, has its ACL installed, and has a
+working tunnel to another site if there is one.
 A gateway with exitNode also needs an exit that works. An OpenVPN server that reads a server.conf must be up;
 any other OpenVPN server that is down is only named.
 What the gateway cannot tell follows the word "unknown", and is no failure.

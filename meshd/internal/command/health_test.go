@@ -152,8 +152,8 @@ func healthCases() map[string]healthCase {
 		},
 	}
 	// The names are spelt out, so that a check cannot gain or lose its effect unnoticed.
-	alwaysFail := []check.Check{check.PolicyMissing, check.NotForwarding, check.LeakBlocked, check.FlowOffload}
-	failAsWarnings := []check.Check{check.LANSilent, check.ExitSource}
+	alwaysFail := []check.Check{check.PolicyMissing, check.NotForwarding, check.LeakBlocked, check.FirewallPolicy}
+	failAsWarnings := []check.Check{check.LeakDropped, check.LANSilent, check.ExitSource}
 	var harmless []core.Finding
 	for _, name := range check.Catalogue().Names() {
 		warning := core.Finding{Check: checktest.Named(name), Cause: "the cause", Fix: "the fix"}

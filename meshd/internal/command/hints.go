@@ -229,6 +229,8 @@ func hostFix(err error, _ *paths) string {
 		return "run this as root (sudo)"
 	case errors.Is(err, fs.ErrPermission):
 		return "give the process CAP_NET_ADMIN and access to /dev/net/tun, or set \"device: netstack\", which needs neither and offers a proxy"
+	case inputerr.CodeOf(err) == inputerr.NFTables:
+		return nftablesHint
 	case errors.Is(err, errors.ErrUnsupported) && inputerr.CodeOf(err) == inputerr.KernelDatapath:
 		return "modprobe wireguard; on a kernel without that module set \"datapath: wireguard-go\" or \"datapath: userspace\""
 	case errors.Is(err, errors.ErrUnsupported) && inputerr.CodeOf(err) == inputerr.Shaping:
@@ -260,3 +262,6 @@ func explainIssuer(err error, p *paths, notFound, conflict string) error {
 	}
 	return explain(err, p)
 }
+
+const nftablesHint = "use Linux 5.12 or newer with the modules nf_tables and nft_ct (on OpenWrt, kmod-nft-core); " +
+	"or set \"device: netstack\" and proxyLAN, which need no nftables"

@@ -76,6 +76,7 @@ func TestEveryKnownErrorHasAFix(t *testing.T) {
 		{syscall.EBUSY, "ip link"},
 		{os.ErrPermission, "root"},
 		{errors.ErrUnsupported, "modprobe tun"},
+		{inputerr.NFTables.Errorf("device tun: %w", errors.ErrUnsupported), "nf_tables"},
 		{core.Config{Device: core.DeviceTUN, Datapath: core.DatapathKernel, Shaping: core.Shaping{Auto: true}}.Validate(),
 			"\"datapath: userspace\" and restart"},
 		{inputerr.KernelDatapath.Errorf("datapath kernel: %w", errors.ErrUnsupported), "modprobe wireguard"},

@@ -161,6 +161,7 @@ set +e
 "$meshd" run --state small/state 2>run.err &
 until "$meshd" status --json 2>&1 | grep -q 'no space left' || ! kill -0 $!; do sleep 0.1; done
 kill $!; wait $!; echo run $?
+"$meshd" cleanup --state small/state >cleanup.out
 "$meshd" init --mesh planet --site 10 --prefix 192.168.10.0/24 --state small/other >out 2>init.err; echo init $?
 set -e
 sha256sum -c --quiet before
@@ -214,7 +215,7 @@ func newLab(t *testing.T, topology netlab.Topology) *meshlab.Lab {
 			if lab.Process(g.Host) == nil {
 				continue
 			}
-			if err := lab.Stop(context.Background(), g.Host); err != nil {
+			if err := lab.Uninstall(context.Background(), g.Host); err != nil {
 				t.Errorf("stop %s: %v", g.Host, err)
 			}
 		}

@@ -2,6 +2,7 @@ package command
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io/fs"
 	"net/netip"
@@ -23,6 +24,9 @@ import (
 // With "meshRoutes: true", the server joins the mesh: it announces its prefixes, and pushes the routes of the mesh too.
 // That restarts each client that gets a new route, so meshd check and meshd reload describe the effects.
 
+// cannotConnect begins the warning about a certificate that stops all traffic.
+const cannotConnect = "peers cannot connect, because "
+
 // certificateWarnings returns the problems with the certificates of an OpenVPN entry that keep peers from connecting,
 // now or soon.
 func certificateWarnings(o *conf.OpenVPN) []string {
@@ -33,7 +37,7 @@ func certificateWarnings(o *conf.OpenVPN) []string {
 		health = o.CheckCertificates(crls, time.Now())
 	}
 	if health.Fault != "" {
-		return append([]string{"peers cannot connect, because " + health.Fault}, health.Warnings...)
+		return append([]string{cannotConnect + health.Fault}, health.Warnings...)
 	}
 	return health.Warnings
 }
@@ -178,12 +182,18 @@ func prefixesOrNothing(prefixes []netip.Prefix) string {
 	return joinPrefixes(prefixes)
 }
 
-// openVPNWarnings returns what meshd check says about a valid configuration.
-func openVPNWarnings(ctx context.Context, client *ctl.Client, c *conf.Config) (lines []string) {
+// checkOpenVPN returns what meshd check says about a valid configuration. The error names the entries to which no peer can
+// connect.
+func checkOpenVPN(ctx context.Context, client *ctl.Client, c *conf.Config) (warnings []string, err error) {
 	for _, o := range c.OpenVPN {
 		for _, warning := range certificateWarnings(&o) {
-			lines = append(lines, fmt.Sprintf("openvpn %s: %s", o.Name, warning))
+			line := fmt.Sprintf("openvpn %s: %s", o.Name, warning)
+			if strings.HasPrefix(warning, cannotConnect) {
+				err = errors.Join(err, errors.New(line))
+			} else {
+				warnings = append(warnings, line)
+			}
 		}
 	}
-	return append(lines, meshRouteChanges(ctx, client, c)...)
+	return append(warnings, meshRouteChanges(ctx, client, c)...), err
 }

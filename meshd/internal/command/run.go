@@ -45,9 +45,9 @@ func newRun() *cobra.Command {
 If MESHD_TICKET holds a ticket, or MESHD_TICKET_FILE names a file with one, it first joins as meshd join
 does, unless the state directory has a gateway.
 
-SIGTERM and SIGINT stop it and undo its changes to the host. SIGUSR2 stops it for a restart. Under
-systemd (meshd unit) the next process then takes over interface and sockets; elsewhere packets for other
-sites are rejected until it runs again, instead of leaving unencrypted by the default route.
+SIGTERM and SIGINT stop it. Packets for other sites are then rejected, instead of leaving unencrypted by the
+default route, until it runs again or you run meshd cleanup. SIGUSR2 stops it for a restart. Under systemd
+(meshd unit) the next process then takes over interface and sockets.
 
 SIGHUP reloads the configuration: announced and
 accepted prefixes, attached routers and the log level change at once; an invalid file changes nothing.

@@ -204,7 +204,7 @@ func TestNextProcessTakesOver(t *testing.T) {
 
 	passed := sendDenied(t, w.Host("desk10"), w.Host("desk20"))
 	m.stop(syscall.SIGUSR2)
-	if got, want := m.stored(), []string{"planetmesh-pm0/acl", "state", "tun", "udp4-17946", "udp6-17946"}; !slices.Equal(got, want) {
+	if got, want := m.stored(), []string{"planetmesh-pm0/owned", "state", "tun", "udp4-17946", "udp6-17946"}; !slices.Equal(got, want) {
 		t.Errorf("stored %q, want %q", got, want)
 	}
 	if between := must(lagos, network); between != running {
@@ -230,7 +230,8 @@ func TestNextProcessTakesOver(t *testing.T) {
 	m.start("--config other.yaml")
 	testwait.True(t, "a ping through another interface", reaches)
 	m.stop(syscall.SIGTERM)
-	isClean("a takeover with another interface, and a stop")
+	must(lagos, `"$meshd" cleanup --state state`)
+	isClean("a takeover with another interface, and a cleanup")
 
 	// A start that fails has closed the descriptors.
 	m.start("")
@@ -238,7 +239,8 @@ func TestNextProcessTakesOver(t *testing.T) {
 	m.release()
 	m.start("--config other.yaml")
 	m.stop(syscall.SIGTERM)
-	isClean("a failed start, a start with another interface, and a stop")
+	must(lagos, `"$meshd" cleanup --state state`)
+	isClean("a failed start, a start with another interface, and a cleanup")
 	m.start("")
 	m.stop(syscall.SIGUSR2)
 	m.release()

@@ -16,7 +16,7 @@ import (
 )
 
 const (
-	installUnit = "meshd unit > /etc/systemd/system/" + meshunit.Name
+	installUnit = "meshd unit > /etc/systemd/system/" + meshunit.Name + " && " + meshunit.InstallKillSwitch
 	enableUnit  = "systemctl enable --now meshd"
 )
 
@@ -54,7 +54,7 @@ across systemctl restart. It needs no configuration file: the gateway's identity
 		},
 	}
 	cmd.Flags().StringVar(&program, "program", "", "`PATH` of meshd in the unit (default this binary)")
-	cmd.Flags().BoolVar(&killSwitch, "killswitch", false, "print "+meshunit.KillSwitchName+", which a gateway with exitNode needs too")
+	cmd.Flags().BoolVar(&killSwitch, "killswitch", false, "print "+meshunit.KillSwitchName+", which protects the host at boot")
 	return cmd
 }
 

@@ -64,7 +64,7 @@ func TestPlainWireGuardPeersAreInTheMesh(t *testing.T) {
 	netlabtest.Snapshots(t, lab.World(), "gw10", "gw20")
 	t.Cleanup(func() { // before the snapshots are compared
 		for _, host := range []string{"gw10", "gw20"} {
-			if err := lab.Stop(context.Background(), host); err != nil {
+			if err := lab.Uninstall(context.Background(), host); err != nil {
 				t.Error(err)
 			}
 		}

@@ -115,7 +115,7 @@ func TestFaultsAreNamedWithLineFieldAndCure(t *testing.T) {
 		{"key of another program", "listenPort: 1\n", "f:1: listenPort: unknown key; want port"},
 		{
 			"unknown key far from all", "colour: blue\n",
-			"f:1: colour: unknown key; want one of state, interface, port, mtu, device, datapath, offload, copyDSCP, metered, portMapping, relay, relayTLS, relayRate, paths, endpoints, seeds, announce, accept, acl, strict, compatibility, trustEphemeral, policySigners, map, snat, offerExit, exitNode, exitNetworks, routing, dns, openvpn, wireguard, impair, shaping, certificateLifetime, metrics, acknowledged, keepHost, log, proxy, proxyAuth, forward, expose, proxyLAN",
+			"f:1: colour: unknown key; want one of " + allKeys,
 		},
 		{"unknown key below another", "log:\n  levle: info\n", "f:2: log.levle: unknown key; want level"},
 		{"relay of a direct path", "paths:\n  - {to: lima, use: direct, via: gw-zurich}\n", `f:2: paths[0].via: names a relay, but the rule has use: direct; want "use: relay", or no "via:"`},
@@ -123,7 +123,7 @@ func TestFaultsAreNamedWithLineFieldAndCure(t *testing.T) {
 		{"duplicate key", "port: 1\nmtu: 1400\nport: 2\n", "f:3: port: is already in line 1; want each key once"},
 		{"import from a site", "accept: [{prefix: 10.0.0.0/8, from: a/b}]\n", `f:1: accept[0].from: "a/b"; want the name of an organisation in lower case`},
 		{"signer by name", "policySigners: [gw-lima]\n", `f:1: policySigners[0]: "gw-lima"; want the ID of an issuer, 32 hex digits, as in meshd status --json`},
-		{"key that is a list", "[a]: 1\n", "f:1: a key that is a list; want one of state, interface, port, mtu, device, datapath, offload, copyDSCP, metered, portMapping, relay, relayTLS, relayRate, paths, endpoints, seeds, announce, accept, acl, strict, compatibility, trustEphemeral, policySigners, map, snat, offerExit, exitNode, exitNetworks, routing, dns, openvpn, wireguard, impair, shaping, certificateLifetime, metrics, acknowledged, keepHost, log, proxy, proxyAuth, forward, expose, proxyLAN"},
+		{"key that is a list", "[a]: 1\n", "f:1: a key that is a list; want one of " + allKeys},
 
 		{"port too large", "port: 65536\n", "f:1: port: 65536; want a number from 1 to 65535"},
 		{"port zero", "port: 0\n", "f:1: port: 0; want a number from 1 to 65535"},
@@ -316,3 +316,8 @@ func TestRelayRateIsInBits(t *testing.T) {
 		t.Errorf("%d bytes a second, want 10 million", got)
 	}
 }
+
+const allKeys = "state, interface, port, mtu, device, datapath, offload, copyDSCP, metered, portMapping, relay, relayTLS, relayRate," +
+	" paths, endpoints, seeds, announce, accept, acl, strict, compatibility, trustEphemeral, policySigners, map, snat, " +
+	"offerExit, exitNode, exitNetworks, unencrypted, routing, dns, openvpn, wireguard, impair, shaping, " +
+	"certificateLifetime, metrics, acknowledged, keepHost, log, proxy, proxyAuth, forward, expose, proxyLAN"

@@ -41,8 +41,16 @@ func (p *parser) exitNodes(first *string, fallbacks *[]string) yamldoc.Read {
 }
 
 func (p *parser) exitNetworks(out *[]netip.Prefix) yamldoc.Read {
+	return p.prefixList(out, "a list of the prefixes that use the exit node")
+}
+
+func (p *parser) unencrypted(out *[]netip.Prefix) yamldoc.Read {
+	return p.prefixList(out, "a list of the prefixes that may leave through an uplink unencrypted")
+}
+
+func (p *parser) prefixList(out *[]netip.Prefix, want string) yamldoc.Read {
 	return func(n *yaml.Node, field string) {
-		p.nonEmptyList(n, field, "a list of the prefixes that use the exit node", maxRoutes, func(n *yaml.Node, field string) {
+		p.nonEmptyList(n, field, want, maxRoutes, func(n *yaml.Node, field string) {
 			if prefix, ok := p.Prefix(n, field); ok {
 				*out = append(*out, prefix)
 			}

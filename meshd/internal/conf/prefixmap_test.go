@@ -15,7 +15,6 @@ func TestMap(t *testing.T) {
 		one + "  192.168.2.0/24: 10.200.8.0/25": "differ in length",
 		one + "  192.168.2.1/24: 10.200.8.0/24": "has host bits",
 		one + "  127.0.0.0/24: 10.200.8.0/24":   "is not routable",
-		one + "keepHost: true":                  "needs meshd's nftables table",
 		one + "device: netstack":                "needs meshd's nftables table",
 		one + "announce: [192.168.1.0/24]":      "10.200.7.0/24, its prefix in the mesh",
 		"map: [192.168.1.0/24]":                 "map: a list",

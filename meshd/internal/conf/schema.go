@@ -48,6 +48,7 @@ func (p *parser) schema(c *Config) []setting {
 		declare("offerExit", onRestart, &c.OfferExit, p.Bool),
 		declarePair("exitNode", onRestart, &c.ExitNode, &c.ExitFallbacks, p.exitNodes),
 		declare("exitNetworks", onRestart, &c.ExitNetworks, p.exitNetworks),
+		declare("unencrypted", onRestart, &c.Unencrypted, p.unencrypted),
 		declare("routing", onRestart, &c.Routing, p.routing),
 		declare("dns", onReload, &c.DNS, p.dns),
 		declare("openvpn", onReload, &c.OpenVPN, p.openvpnEntries),

@@ -43,9 +43,9 @@ func (p *parser) checkSNAT(c *Config) {
 // needTable reports a key that the gateway cannot put into effect without its nftables table.
 func (p *parser) needTable(c *Config, key string) {
 	if !c.hasTable() {
-		p.Fault(key, "needs meshd's nftables table", `"device: tun", without keepHost`)
+		p.Fault(key, "needs meshd's nftables table", `"device: tun"`)
 	}
 }
 
 // hasTable reports whether a gateway that starts with c has its nftables table.
-func (c *Config) hasTable() bool { return c.Device == core.DeviceTUN && !c.KeepHost }
+func (c *Config) hasTable() bool { return c.Device == core.DeviceTUN }

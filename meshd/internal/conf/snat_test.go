@@ -13,14 +13,13 @@ func TestSNATAndExits(t *testing.T) {
 		"snat: [10.1.0.0/16, 'fd01::/64']":         "[10.1.0.0/16 fd01::/64]",
 		"exitNode: kyoto-u/main\ndevice: netstack": "false kyoto-u/main",
 
-		"snat: yes":                  "meshd.yaml:1: snat: ",
-		"snat: [10.1.0.1/16]":        "meshd.yaml:1: snat[0]: ",
-		"snat: true\nkeepHost: true": "meshd.yaml:1: snat: needs meshd's nftables table",
+		"snat: yes":                    "meshd.yaml:1: snat: ",
+		"snat: [10.1.0.1/16]":          "meshd.yaml:1: snat[0]: ",
+		"snat: true\ndevice: netstack": "meshd.yaml:1: snat: needs meshd's nftables table",
 		"snat: [10.1.0.0/24]\nmap: {10.1.0.0/24: 10.2.0.0/24}": "10.1.0.0/24 is mapped",
 
 		"offerExit: true\ndevice: netstack": "meshd.yaml:1: offerExit: needs meshd's nftables table",
 		"exitNode: Zurich":                  "meshd.yaml:1: exitNode: ",
-		"exitNode: zurich\nkeepHost: true":  "meshd.yaml:1: exitNode: needs meshd's nftables table",
 		"exitNode: zurich\nofferExit: true": "does not work with offerExit",
 
 		"exitNode: [a, b, o/c]\nexitNetworks: [10.1.0.0/24]": "a [b o/c] [10.1.0.0/24]",

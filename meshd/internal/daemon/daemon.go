@@ -34,9 +34,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
-// ErrRestart is the cause with which to cancel the context of Run to stop the gateway for a restart. The host then rejects
-// packets for other sites until the gateway runs again, so that they do not leave unencrypted by the default route.
-// See core.Mesh.CloseToRestart. With Config.Service, the next process takes over the interface instead.
+// ErrRestart is the cause with which to cancel the context of Run to stop the gateway for a restart. With Config.Service,
+// the next process then takes over the interface.
 var ErrRestart = errors.New("restart")
 
 // Config holds the dependencies of a Daemon. All fields but Service are required.
@@ -218,12 +217,12 @@ func (d *Daemon) warnings(g *gateway) []core.Finding {
 			Command: "systemctl enable meshd",
 		})
 	}
-	needsKillSwitch := d.cfg.Initial.ExitNode != "" && d.cfg.Initial.Device == core.DeviceTUN
+	needsKillSwitch := d.cfg.Initial.Device == core.DeviceTUN
 	if root := os.DirFS("/"); needsKillSwitch && systemd.RunsAs(root, meshunit.Name) && !systemd.Installed(root, meshunit.KillSwitchName) {
 		found = append(found, core.Finding{
 			Check:   check.UnitDisabled,
-			Cause:   meshunit.KillSwitchName + " is missing, so the LAN bypasses the exit node between a boot and the start of meshd",
-			Command: "meshd unit --killswitch > /etc/systemd/system/" + meshunit.KillSwitchName + " && systemctl add-wants " + meshunit.Name + " " + meshunit.KillSwitchName,
+			Cause:   meshunit.KillSwitchName + " is missing, so packets for other sites leave unencrypted between a boot and the start of meshd",
+			Command: meshunit.InstallKillSwitch + " && systemctl add-wants " + meshunit.Name + " " + meshunit.KillSwitchName,
 		})
 	}
 	if warning := d.reloadWarning.Load(); warning != nil {

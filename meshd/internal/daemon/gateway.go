@@ -18,7 +18,6 @@ import (
 	"github.com/planetmesh/planetmesh/meshd/internal/lancheck"
 	"github.com/planetmesh/planetmesh/meshd/internal/proxy"
 	"github.com/planetmesh/planetmesh/meshd/internal/routeset"
-	"github.com/planetmesh/planetmesh/meshd/internal/systemd"
 	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
@@ -96,27 +95,20 @@ func openGateway(ctx context.Context, c *conf.Config, config core.Config) (*gate
 	return g, nil
 }
 
-// close stops the proxies, the DNS server, the attachments and the mesh. If ErrRestart has cancelled ctx, it closes the
-// mesh for a restart.
+// close stops the proxies, the DNS server, the attachments and the mesh.
 func (g *gateway) close(ctx context.Context) error {
 	g.proxies.Close()
 	g.dns.Close()
 	return errors.Join(g.attachments.Close(), closeMesh(ctx, g.mesh))
 }
 
-// closeMesh closes the mesh. In two cases it uses CloseToRestart, after which the host rejects the packets that would
-// otherwise leave unencrypted by the default route:
-//
-//   - ErrRestart has cancelled ctx.
-//   - The gateway uses an exit node, and the operator has not stopped the gateway. After a failure and during a shutdown
-//     the host still forwards, so the kill switch must stay.
+// closeMesh closes the mesh. The host then rejects the packets that would leave unencrypted by the default route, until
+// meshd cleanup runs. Only an ephemeral member restores the host, because its stop ends its membership.
 func closeMesh(ctx context.Context, mesh *core.Mesh) error {
-	stoppedByOperator := func() bool { return ctx.Err() != nil && !systemd.ShuttingDown() }
-	keepsKillSwitch := mesh.Self().ExitNode != "" && !stoppedByOperator()
-	if keepsKillSwitch || errors.Is(context.Cause(ctx), ErrRestart) {
-		return mesh.CloseToRestart()
+	if mesh.Self().Ephemeral && !errors.Is(context.Cause(ctx), ErrRestart) {
+		return mesh.Close()
 	}
-	return mesh.Close()
+	return mesh.CloseToRestart()
 }
 
 // lock waits for the right to replace the current plan, or for the end of ctx.

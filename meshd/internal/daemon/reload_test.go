@@ -57,6 +57,7 @@ var keyChanges = map[string]struct{ file, line string }{
 	"certificateLifetime": {"", "certificateLifetime: 1h"},
 	"metrics":             {"", "metrics: 9946"},
 	"acknowledged":        {"", "acknowledged: [single-issuer]"},
+	"unencrypted":         {"", "unencrypted: [10.9.0.0/16]"},
 	"keepHost":            {"", "keepHost: true"},
 	"log.level":           {"", "log: {level: error}"},
 	"log.format":          {"", "log: {format: json}"},
@@ -92,7 +93,7 @@ func TestReloadForgetsNoKey(t *testing.T) {
 
 func TestSNATNeedsARestartOnAGatewayWithoutATable(t *testing.T) {
 	g, store := newGateway(t)
-	for _, before := range []string{withNetstack, withTUN + "keepHost: true"} {
+	for _, before := range []string{withNetstack} {
 		applied, restart := observeReload(t, g, before, withTUN+"snat: true")
 		if applied || !slices.Contains(restart, "snat") {
 			t.Errorf("from %q: applied is %t, and a restart is reported for %q, want snat among them", before, applied, restart)

@@ -33,7 +33,7 @@ func notes(s ctl.Status) (found []core.Finding) {
 	hasSmallMTU := func(p core.PeerStatus) bool { return !p.Relayed && p.MTU > 0 && p.MTU < s.Self.MTU }
 	if peers := peersUp(s, hasSmallMTU); len(peers) > 0 {
 		smallest := slices.MinFunc(peers, func(a, b core.PeerStatus) int { return a.MTU - b.MTU })
-		note(check.PathMTU, "none is needed, unless keepHost keeps meshd from clamping the TCP MSS",
+		note(check.PathMTU, "none is needed",
 			"the path MTU to %s is below %d, down to %d; meshd has adapted the routes", names(peers), s.Self.MTU, smallest.MTU)
 	}
 	if peers := peersUp(s, func(p core.PeerStatus) bool { return p.HasWarnings }); len(peers) > 0 {

@@ -105,6 +105,8 @@ func (b *builder) addMember(m *Config, h *inventory.Host) {
 	add("address", action.Unit{Name: addressUnit, Files: []action.File{address}, Enabled: action.Yes, Active: action.Yes})
 	unit := action.File{Path: unitDir + meshunit.Name, Content: []byte(meshunit.Text(meshunit.Program)), Unit: meshunit.Name}
 	add("meshd.service", unit)
+	killSwitch := meshunit.KillSwitchText(meshunit.Program) // meshd.service pulls this unit in
+	add("killswitch.service", action.File{Path: unitDir + meshunit.KillSwitchName, Content: []byte(killSwitch), Unit: meshunit.KillSwitchName})
 	var issuerSteps []string // if the issuer is another member, its meshd must run before this host joins
 	if issuer := b.inv.Host(m.Issuer); h.Name != m.Issuer && isMember(b.inv, issuer) {
 		issuerSteps = []string{fmt.Sprintf("%s/%s/meshd", phase.Mesh, issuer.Name)}

@@ -44,6 +44,7 @@ func TestSingleMachinesBesideGateways(t *testing.T) {
 mesh/node03/address.service: file /etc/systemd/system/kubeinit-address.service
 mesh/node03/address: unit kubeinit-address.service
 mesh/node03/meshd.service: file /etc/systemd/system/meshd.service
+mesh/node03/killswitch.service: file /etc/systemd/system/meshd-killswitch.service
 mesh/node03/membership: membership in the mesh
 mesh/node03/meshd.yaml: endpoint and seeds in /etc/meshd/meshd.yaml
 mesh/node03/meshd: unit meshd.service

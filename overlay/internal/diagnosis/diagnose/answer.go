@@ -137,7 +137,6 @@ func (s *Service) HandleObserve(_ context.Context, from trust.GatewayID, req pee
 	key := watchKey{from, newToken()}
 	w := &watch{crossing: s.newCrossing(req.Flow, key.token)}
 	w.in = s.cfg.Interface // the flow arrives through the tunnel
-	w.config.KeepHost = s.cfg.KeepHost
 	if w.observer, err = s.cfg.Network.Observe(w.config); err != nil {
 		s.cfg.Report.Log.Debug("cannot observe a flow", "peer", nameOf(requester), "err", err)
 		return errNotObserving

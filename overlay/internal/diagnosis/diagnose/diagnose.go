@@ -104,7 +104,6 @@ type Config struct {
 	Interface string              // the overlay interface
 	MTU       int                 // of the overlay interface
 	Port      uint16              // the local UDP port
-	KeepHost  bool                // an observation for a peer must not change nftables
 }
 
 // Service checks on request; it has no background loop. Safe for concurrent use.

@@ -65,7 +65,6 @@ type gateway struct {
 	answers    *flowtrace.Answers     // of every host; nil: all are answered
 	examined   []flowtrace.Host
 	observing  atomic.Int32
-	keptHost   bool            // at the last observation
 	dial       error           // of every connection
 	forged     *peerapi.Trace  // replaces its answer
 	echoes     chan netip.Addr // every ping that it sends
@@ -225,7 +224,6 @@ func (g *gateway) Observe(cfg flowtrace.Config) (Observer, error) {
 	if g.alter != nil {
 		g.alter(&o.fates)
 	}
-	g.keptHost = cfg.KeepHost
 	g.observing.Add(1)
 	return o, nil
 }

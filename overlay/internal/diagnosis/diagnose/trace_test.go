@@ -189,10 +189,10 @@ func TestAnotherOrganisationLearnsOnlyWhetherTheFlowStops(t *testing.T) {
 
 func TestHostIsPingedInThePeersNameOnlyIfTheACLAllowsIt(t *testing.T) {
 	m := newMesh(t)
-	m[2].alter, m[2].service.cfg.KeepHost = noReply, true
+	m[2].alter = noReply
 	m[2].setPolicy(t, "allow from any to any tcp 22\ndeny from any to any")
-	if _, err := observed(t, m[2], m[1]); err != nil || len(m[2].examined) != 1 || m[2].examined[0].Remote.IsValid() || !m[2].keptHost {
-		t.Errorf("examined %+v, %v; nftables left alone: %v", m[2].examined, err, m[2].keptHost)
+	if _, err := observed(t, m[2], m[1]); err != nil || len(m[2].examined) != 1 || m[2].examined[0].Remote.IsValid() {
+		t.Errorf("examined %+v, %v", m[2].examined, err)
 	}
 }
 

@@ -13,7 +13,6 @@ package flowtrace
 
 import (
 	"cmp"
-	"errors"
 	"net"
 	"slices"
 	"strings"
@@ -30,8 +29,6 @@ type Config struct {
 	IPv6  bool
 	Link  string   // the overlay interface
 	Links []string // the interfaces on which the packets are expected
-	// KeepHost forbids changes to nftables. There is no netfilter trace then, so only arrivals and departures are seen.
-	KeepHost bool
 	// DropBeforeOverlay drops the packets that are about to enter the overlay.
 	DropBeforeOverlay bool
 }
@@ -96,8 +93,6 @@ const (
 	settling = 50 * time.Millisecond
 )
 
-var errKeepHost = errors.New("keepHost forbids it to change nftables for a peer")
-
 // Observe starts an Observer, which the caller must Finish. It needs a packet socket; nftables is optional.
 func Observe(cfg Config) (*Observer, error) {
 	const withARP = false
@@ -113,11 +108,8 @@ func Observe(cfg Config) (*Observer, error) {
 	return o, nil
 }
 
-// trace starts a netfilter trace of the probe's packets, unless cfg.KeepHost forbids that.
+// trace starts a netfilter trace of the probe's packets.
 func trace(cfg Config) (*fw.Tracer, error) {
-	if cfg.KeepHost {
-		return nil, errKeepHost
-	}
 	return fw.Trace(fw.TraceConfig{Link: cfg.Link, Links: cfg.Links, IPv6: cfg.IPv6, Words: cfg.words(cfg.IPv6),
 		Contain: cfg.DropBeforeOverlay})
 }

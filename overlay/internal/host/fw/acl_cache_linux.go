@@ -131,7 +131,12 @@ func (f *Firewall) generationFor(d Desired, have *kernelState) generation {
 		}
 		return generation{}
 	}
-	if i := slices.IndexFunc(have.generations, func(g generation) bool { return g.rules == f.cache.rules }); i >= 0 {
+	// A saved ruleset may have brought back older rules with the same slot, which have then labelled flows.
+	isUsable := func(g generation) bool {
+		sharesSlot := func(other generation) bool { return other.slot == g.slot && other.rules != g.rules }
+		return g.rules == f.cache.rules && !slices.ContainsFunc(have.generations, sharesSlot)
+	}
+	if i := slices.IndexFunc(have.generations, isUsable); i >= 0 {
 		f.cache.last = have.generations[i]
 		return f.cache.last
 	}

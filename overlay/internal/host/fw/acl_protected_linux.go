@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"os"
 	"slices"
 	"strings"
 
@@ -11,25 +12,18 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// protectedACL is a second copy of the ACL and of the restriction to announced prefixes, in an owned table. It keeps
-// filtering, and keeps connection tracking on, while another process has flushed the main table. The main table cannot
+// protectedACL is a second copy of the ACL, the restriction to announced prefixes, Egress and the kill switch, in an owned
+// table. It keeps filtering while another process has flushed the main table. The main table cannot
 // be owned itself: with the kernel's WireGuard it has to outlive this process.
 type protectedACL struct {
-	table  *ownedTable // nil while the ACL denies nothing and no subnet is blocked
+	table  *ownedTable // nil before the first Apply
 	digest string      // identifies the content of the table; "" after an error, so that the next update tries again
 	err    error       // the error of the last update; see Unprotected
 }
 
-// updateProtected creates, replaces or deletes the owned table as d requires. It stores an error in f.protected.err.
+// updateProtected creates or replaces the owned table as d requires. It stores an error in f.protected.err.
 func (f *Firewall) updateProtected(d Desired) {
 	p := &f.protected
-	// A subnet is "blocked" if foreign SNAT would let it into the mesh, and only our rules keep it out.
-	// Like a deny rule, that protection must survive a flush.
-	if !d.Policy.Denies() && len(d.outbound.blocked) == 0 {
-		// The table exists only while it is needed, because nft refuses to load a saved ruleset that contains an owned table.
-		p.err = p.close()
-		return
-	}
 	// The chains also depend on whether another program does NAT, which the digest of d does not cover.
 	digest := fmt.Sprint(d.digest(), f.foreignNAT.present)
 	p.err = nil
@@ -37,9 +31,8 @@ func (f *Firewall) updateProtected(d Desired) {
 		return
 	}
 	if p.table == nil {
-		p.table, p.err = f.openOwned(nftables.TableFamilyINet, protectedName(f.link))
-		if errors.Is(p.err, unix.EINVAL) || errors.Is(p.err, unix.EOPNOTSUPP) { // an unknown flag (nf_tables_newtable)
-			p.err = fmt.Errorf("owned nftables tables need Linux 5.12 or newer: %w", errors.ErrUnsupported)
+		if p.err = f.removeSavedCopy(); p.err == nil {
+			p.table, p.err = f.openOwned(nftables.TableFamilyINet, protectedName(f.link))
 		}
 	}
 	if p.err == nil {
@@ -58,7 +51,11 @@ func (f *Firewall) replaceProtected(d Desired) (err error) {
 	// Each attempt is the set of features that the chains do without. The first attempt uses labels, unless the kernel has
 	// already refused them in the main table.
 	labelsIfMissing := f.missing & featureLabels
-	for _, missing := range []features{labelsIfMissing | featureReject, featureLabels | featureReject} {
+	attempts := []features{labelsIfMissing | featureReject, featureLabels | featureReject}
+	if !d.Policy.Denies() {
+		attempts = append(attempts, featureConntrack|featureLabels|featureReject)
+	}
+	for _, missing := range attempts {
 		err = f.protected.table.replace(withEarlyAccept(protectedChains(f.link, d.without(missing), f.foreignNAT)))
 		if !errors.Is(kernelError(err), errors.ErrUnsupported) {
 			break
@@ -70,7 +67,7 @@ func (f *Firewall) replaceProtected(d Desired) (err error) {
 // inheritProtected takes over the owned table of the previous process, if Config.Files has its socket. That table stays
 // in force until updateProtected replaces it.
 func (f *Firewall) inheritProtected() error {
-	name := protectedName(f.link)
+	name := protectedFile(f.link)
 	fd, err := f.files.Get(name)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -79,7 +76,7 @@ func (f *Firewall) inheritProtected() error {
 		return err
 	}
 	f.files.Drop(name)
-	f.protected.table, err = f.inheritOwned(nftables.TableFamilyINet, name, fd)
+	f.protected.table, err = f.inheritOwned(nftables.TableFamilyINet, protectedName(f.link), fd)
 	return errors.Join(err, unix.Close(fd))
 }
 
@@ -92,7 +89,7 @@ func protectedChains(link string, d Desired, foreign foreignNAT) []chainRules {
 	if d.Policy.Denies() {
 		all = aclChains(link, d, priority, counted)
 	}
-	all = slices.Concat(all, mapGuard(link, d, priority), egressChains(link, d, afterAll))
+	all = slices.Concat(all, mapGuard(link, d, priority), egressChains(link, d, afterAll), offloadChains(link, d, priority))
 	all = append(all, d.KillSwitch.chains(link, priority, withICMP)...)
 	if !d.Restrict {
 		return all
@@ -112,8 +109,7 @@ func (p *protectedACL) close() error {
 	return t.close()
 }
 
-// Unprotected says why another process can suspend the ACL by flushing the ruleset. It returns nil if no process
-// can, or if the ACL denies nothing and no subnet is blocked.
+// Unprotected says why another process can suspend the ACL by flushing the ruleset. It returns nil if no process can.
 func (f *Firewall) Unprotected() error {
 	f.lock()
 	defer f.unlock()
@@ -121,9 +117,42 @@ func (f *Firewall) Unprotected() error {
 }
 
 // protectedName is the name of the table with the copy. No interface name has a slash.
-func protectedName(link string) string { return TableName(link) + "/acl" }
+//
+// The kernel refuses a whole transaction that names a table of another process, and `nft list ruleset` lists this table.
+// The final space lets such a saved ruleset load: nft prints names without quotes, so the file names another table, which
+// nft owns and which ends with nft.
+func protectedName(link string) string { return TableName(link) + "/acl " }
+
+// protectedFile names the socket of that table in Config.Files. The socket of release 0.6.0 has another name, so its table
+// stays in force until the unused files are closed, after the first Apply.
+func protectedFile(link string) string { return TableName(link) + "/owned" }
+
+// removeSavedCopy deletes a table with the name of the owned table. A ruleset that was saved as JSON creates such a table.
+func (f *Firewall) removeSavedCopy() error {
+	err := (&Firewall{table: protectedName(f.link), kernel: f.kernel}).deleteTable()
+	if errors.Is(err, fs.ErrPermission) { // a process owns the table, so it is no copy
+		return nil
+	}
+	return err
+}
+
+// Supported checks that the kernel has nftables with owned tables. It creates an empty table for a moment.
+// It returns the same errors as Open.
+func Supported(link string) error { return kernel{}.supported(link) }
+
+func (k kernel) supported(link string) error {
+	t, err := k.openOwned(nftables.TableFamilyINet, fmt.Sprintf("%s-try-%d", TableName(link), os.Getpid()))
+	if err == nil {
+		return t.close()
+	}
+	if errors.Is(err, errors.ErrUnsupported) || errors.Is(kernelError(err), errors.ErrUnsupported) {
+		return fmt.Errorf("the kernel lacks nftables, or is older than Linux 5.12: %w", errors.ErrUnsupported)
+	}
+	return kernelError(err)
+}
 
 // isOurs reports whether a table is the main table, the owned table, the kill switch or a trace table of an overlay interface.
 func isOurs(table, link string) bool {
-	return table == TableName(link) || table == protectedName(link) || table == killSwitchName(link) || strings.HasPrefix(table, tracePrefix(link))
+	isOwned := strings.TrimSpace(table) == strings.TrimSpace(protectedName(link))
+	return table == TableName(link) || isOwned || table == killSwitchName(link) || strings.HasPrefix(table, tracePrefix(link))
 }

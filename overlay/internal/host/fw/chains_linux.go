@@ -49,6 +49,7 @@ func (f *Firewall) chains(d Desired, foreign foreignNAT) []chainRules {
 		icmpErrorChains(f.link, d.ErrorSource),
 		redirectChains(dnsPort, d.dns),
 		egressChains(f.link, d, afterAll-1), // just before the copy in the owned table
+		offloadChains(f.link, d, *nftables.ChainPriorityMangle),
 	)
 	if d.CountTransit {
 		all = append(all, newTransitChains(f.link, d.Policy.Denies()).all()...)

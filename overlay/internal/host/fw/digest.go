@@ -14,7 +14,7 @@ func (d Desired) digest() string {
 	sum = sha256.Sum256(fmt.Append(sum[:], d.Own, d.ErrorSource, d.dns, d.logGroup, d.missing,
 		d.AttachedElsewhere, d.Masquerade, d.Gateways, d.Exit, d.ExitClient))
 	sum = sha256.Sum256(fmt.Append(sum[:], d.Egress, d.generation, d.Granted, d.Unmapped))
-	sum = sha256.Sum256(fmt.Append(sum[:], d.policyDigest, d.reflected))
+	sum = sha256.Sum256(fmt.Append(sum[:], d.policyDigest, d.reflected, d.hasFlowtable))
 	if len(d.KillSwitch.Senders) > 0 {
 		sum = sha256.Sum256(fmt.Append(sum[:], d.KillSwitch))
 	}
@@ -52,7 +52,7 @@ func (d Desired) digestPolicy() string {
 }
 
 // tableVersion is an input of the digest. Change it whenever the same desired state results in other rules.
-const tableVersion = "15"
+const tableVersion = "16"
 
 // commentPrefix begins the comment of every rule of ours.
 const commentPrefix = "planetmesh "

@@ -68,10 +68,10 @@
 // Chain "parent-denied" drops the flows that a conntrack helper has expected for a denied connection.
 //
 // A second table, which no other process can delete, has a copy of the chains of the ACL and of "inbound", "outbound"
-// and "attached" (docs/decisions/0010-acl-in-an-owned-table.md). That table also exists while Blocked returns a subnet.
+// and "attached" (docs/decisions/0010-acl-in-an-owned-table.md). It also has a copy of Egress and the kill switch.
 //
 // The chains that begin with "egress" keep the packets of the mesh off the uplinks, and chain "leak" counts the drops.
-// Only these chains stay in the table during a restart, so their rules must not jump to other chains.
+// Only these chains stay in the table between two runs, so their rules must not jump to other chains.
 //
 // The chains "dns-in", "dns-out" and "dns-unclaimed" share port 53 with other DNS servers. Chain "icmp-errors" serves a
 // gateway without an announced address.

@@ -7,26 +7,30 @@ import "net/netip"
 // appears later. The zero value drops nothing.
 type Egress struct {
 	// Uplinks are the interfaces with a default route.
-	Uplinks []string
+	Uplinks []string `json:"uplinks"`
 	// Inner are the other interfaces, through which packets of the mesh may leave. A name that ends with * is a pattern, as in nft.
-	Inner []string
+	Inner []string `json:"inner"`
+	// Bridges are the bridges that are not in Inner. The packets that they only bridge pass, which br_netfilter shows to our chains.
+	Bridges []string `json:"bridges"`
 	// IntoSite are the Uplinks behind which hosts of Own may be, as for a gateway beside the router of its site.
-	IntoSite []string
+	IntoSite []string `json:"into_site"`
 	// Mesh are the destinations that no packet may have on an uplink.
-	Mesh []netip.Prefix
+	Mesh []netip.Prefix `json:"mesh"`
 	// Own are the destinations that no packet out of a tunnel may have on an uplink.
-	Own []netip.Prefix
-	// OnUplink are the parts of Mesh and Own that have a route of the operator, or a connected network, on an uplink.
+	Own []netip.Prefix `json:"own"`
+	// Unencrypted are the destinations that the operator lets leave through any uplink.
+	Unencrypted []netip.Prefix `json:"unencrypted"`
+	// OnUplink are the parts of Mesh and Own that are connected to an uplink, or behind a router of the site there.
 	// Packets for these destinations may leave through that uplink.
-	OnUplink []Subnet
-	// Routed are the private networks that have a route of the operator, or are connected, on one of Uplinks.
+	OnUplink []Subnet `json:"on_uplink"`
+	// Routed are the private networks that are connected to one of Uplinks, or behind a router of the site there.
 	// DNAT may send a packet out of a tunnel to no other private address on Uplinks, except on those of IntoSite.
-	Routed []Subnet
+	Routed []Subnet `json:"routed"`
 	// Ports are the UDP ports from which this host sends its encrypted packets.
-	Ports []uint16
+	Ports []uint16 `json:"ports"`
 	// Addresses are the addresses of the uplinks, as far as they are not in the mesh. A reply from such an address is not
 	// meant for the mesh, and may leave.
-	Addresses []netip.Prefix
+	Addresses []netip.Prefix `json:"addresses"`
 }
 
 func (e Egress) applies() bool { return len(e.Mesh)+len(e.Own) > 0 }

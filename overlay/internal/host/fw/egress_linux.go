@@ -1,6 +1,7 @@
 package fw
 
 import (
+	"math"
 	"net/netip"
 	"slices"
 
@@ -29,13 +30,13 @@ const (
 // A packet takes this way through the chains:
 //   - "egress-hook" accepts the packets for the tunnels and for the inner interfaces (Egress.Inner), such as LANs.
 //     It sends all others to "egress".
-//   - "egress" accepts this host's encrypted packets. It sends the packets for the mesh (Egress.Mesh) to "egress-named".
+//   - "egress" accepts this host's encrypted packets and Egress.Unencrypted. It sends the packets for Egress.Mesh to "egress-named".
 //   - "egress-own" sends the packets from a tunnel to this site's own prefixes (Egress.Own) to "egress-named" too.
 //     It skips the uplinks behind which hosts of the site may be (Egress.IntoSite).
 //   - "egress-dnat" drops the requests from a tunnel that DNAT has sent to a private address, unless that address is
-//     connected or has a route of the operator on the uplink (Egress.Routed).
-//   - "egress-named" accepts two exceptions: destinations that are connected or have a route of the operator on the uplink
-//     (Egress.OnUplink), and replies from an address of an uplink (Egress.Addresses). leakChain drops the rest.
+//     in Egress.Routed.
+//   - "egress-named" accepts two exceptions: the destinations of Egress.OnUplink,
+//     and replies from an address of an uplink (Egress.Addresses). leakChain drops the rest.
 func egressChains(link string, d Desired, priority nftables.ChainPriority) []chainRules {
 	e := d.Egress
 	if !e.applies() {
@@ -57,6 +58,10 @@ func egressChains(link string, d Desired, priority nftables.ChainPriority) []cha
 	for _, port := range e.Ports {
 		encrypted = append(encrypted, slices.Concat(matchUDPPort(sourcePort, port), matchLocal(true), accept()))
 	}
+	var listed [][]expr.Any
+	for _, p := range e.Unencrypted {
+		listed = append(listed, slices.Concat(matchAddress(p, destination), accept()))
+	}
 	fromTunnel := onEach(d.meshTunnels(link), matchInput, jumpTo("egress-own"))
 	// Only DNAT gives a request out of a tunnel a private destination outside of Own: the forward chain drops the others.
 	var translated, routed [][]expr.Any
@@ -74,7 +79,7 @@ func egressChains(link string, d Desired, priority nftables.ChainPriority) []cha
 	private := slices.DeleteFunc(slices.Clone(e.Mesh), func(p netip.Prefix) bool { return !cidr.CoveredBy(p, site.Private) })
 	public := slices.DeleteFunc(slices.Clone(e.Mesh), func(p netip.Prefix) bool { return cidr.CoveredBy(p, site.Private) })
 	ranges := slices.DeleteFunc(slices.Clone(site.Private), func(p netip.Prefix) bool { return !slices.ContainsFunc(private, p.Overlaps) })
-	chain("egress", encrypted, fromTunnel, toEach(public, "egress-named"), toEach(ranges, "egress-private"))
+	chain("egress", encrypted, listed, fromTunnel, toEach(public, "egress-named"), toEach(ranges, "egress-private"))
 	chain("egress-private", toEach(private, "egress-named"))
 
 	var exceptions [][]expr.Any
@@ -91,9 +96,29 @@ func egressChains(link string, d Desired, priority nftables.ChainPriority) []cha
 	hook := chainRules{baseChain("egress-hook", nftables.ChainHookPostrouting, priority), slices.Concat(
 		onEach(e.Uplinks, matchOutput, goTo("egress")), // first, because a pattern in Inner may match the name of an uplink
 		onEach(slices.Concat(d.tunnels(link), e.Inner), matchOutputPattern, accept()),
+		acceptBridged(e.Bridges),
 		oneRule(goTo("egress")),
 	)}
-	return append(all, leakCounters(link).chainRules, hook)
+	all = append(all, leakCounters(link).chainRules, hook)
+	if d.hasFlowtable { // see offload_linux.go
+		// A reply gets the address of the uplink only after this hook, so its exception would not match.
+		all = append(all, chainRules{baseChain("egress-before-flowtable", nftables.ChainHookForward, *nftables.ChainPriorityMangle),
+			slices.Concat(
+				oneRule(matchStatus(ctDestinationNAT, true), matchReply(), accept()),
+				onEach(e.Uplinks, matchOutput, goTo("egress")),
+			)})
+	}
+	return all
+}
+
+// acceptBridged returns the rules that accept the packets which the bridges do not route. In the postrouting hook, such a
+// packet has no incoming interface, and unlike a packet of this host it has no socket.
+func acceptBridged(bridges []string) [][]expr.Any {
+	if len(bridges) == 0 {
+		return nil
+	}
+	hasSocket := compareMeta(expr.MetaKeySKUID, expr.CmpOpNeq, hostOrder(math.MaxInt32))
+	return slices.Concat(oneRule(hasSocket, goTo("egress")), onEach(bridges, matchOutput, matchLocal(true), accept()))
 }
 
 // leakCounters returns leakChain, which drops every packet and counts it by its origin.

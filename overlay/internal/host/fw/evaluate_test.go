@@ -7,12 +7,10 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"slices"
 	"syscall"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
-	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
 	"github.com/google/nftables/xt"
 	"golang.org/x/sys/unix"
@@ -95,31 +93,6 @@ func TestConntrackMatchIsAboutNewConnections(t *testing.T) {
 		info := xt.ConntrackMtinfoBase{MatchFlags: tt.flags, InvertFlags: tt.invert}
 		if got := new(packet).xtConntrack(info, tt.states); got != tt.want {
 			t.Errorf("%s: %v, want %v", tt.name, got, tt.want)
-		}
-	}
-}
-
-func TestOffloadRuleIsFoundUnlessItExcludesTheTunnel(t *testing.T) {
-	name := func(key expr.MetaKey, op expr.CmpOp, link string) []expr.Any {
-		return compareMeta(key, op, []byte(link))
-	}
-	notIn, notOut := name(expr.MetaKeyIIFNAME, expr.CmpOpNeq, "pm0\x00"), name(expr.MetaKeyOIFNAME, expr.CmpOpNeq, "pm0\x00")
-	lanToWAN := slices.Concat(matchInput("lan0"), matchOutput("wan0"))
-	wildcard := slices.Concat(name(expr.MetaKeyIIFNAME, expr.CmpOpEq, "pm"), notOut)
-	for i, tt := range []struct {
-		match []expr.Any
-		found bool
-	}{{nil, true}, {notIn, true}, {slices.Concat(notIn, notOut), false}, {lanToWAN, false}, {wildcard, true}} {
-		for _, action := range []expr.Any{&expr.FlowOffload{Name: "ft"}, &expr.Target{Name: offloadTarget}} {
-			table := &nftables.Table{Family: nftables.TableFamilyINet, Name: "fw4"}
-			base, inner := &nftables.Chain{Table: table, Name: "forward"}, &nftables.Chain{Table: table, Name: "inner"}
-			rs := newRuleset(nil, []*nftables.Chain{base, inner})
-			rs.rules[keyOf(table, base.Name)] = []*nftables.Rule{{Exprs: jumpTo(inner.Name)}}
-			rs.rules[keyOf(table, inner.Name)] = []*nftables.Rule{{Exprs: append(slices.Clone(tt.match), action)}}
-			got := foreignRules{forward: []foreignChain{{rs, base}}}.offloading([]string{"pm0"})
-			if (got != nil) != tt.found || (got != nil && got.Chain != "chain inner of table inet fw4") {
-				t.Errorf("rule %d with %T: got %v", i, action, got)
-			}
 		}
 	}
 }

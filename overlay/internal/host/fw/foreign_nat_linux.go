@@ -24,22 +24,18 @@ type foreignNAT struct {
 	// reflected are the port forwards of an exit's public addresses, which our table repeats for packets from the tunnels
 	// (NAT reflection).
 	reflected []portForward
-	// offloading is a foreign chain whose flowtable may bypass the ACL. It is nil if there is no such chain, or if the ACL
-	// denies nothing.
-	offloading *Offloading
+	// hasFlowtable says that another program may offload flows.
+	hasFlowtable bool
 }
 
 // readForeignNAT reads the foreign rules and evaluates them for f.desired. chains are all nftables chains of the host.
-// Before the first Apply there is no desired state, and the result has only the field present.
+// Before the first Apply there is no desired state, and the result has only the fields present and hasFlowtable.
 func (f *Firewall) readForeignNAT(c *nftables.Conn, chains []*nftables.Chain) foreignNAT {
 	rules, hasNAT := f.readForeignRules(newRuleset(c, chains), chains)
-	nat := foreignNAT{present: hasNAT}
+	nat := foreignNAT{present: hasNAT, hasFlowtable: len(rules.forward) > 0 && f.anyFlowtable()}
 	if f.desired != nil {
 		nat.outbound = rules.outbound(f.link, *f.desired, f.foreignNAT.outbound.blocked)
 		nat.reflected = rules.uplinkForwards(*f.desired)
-		if f.desired.Policy.Denies() {
-			nat.offloading = rules.offloading(f.desired.tunnels(f.link))
-		}
 	}
 	return nat
 }

@@ -243,7 +243,7 @@ func TestTableThatIsTakenAwayAgainAndAgainIsPutBackPatiently(t *testing.T) {
 	d := Desired{MTU: 1420}
 	mustApply(t, f, d)
 	exists := func() bool {
-		return strings.Contains(sh(t, "nft list tables"), "planetmesh-pm0")
+		return strings.Contains(sh(t, "nft list tables"), "planetmesh-pm0\n")
 	}
 	for n := range immediateRepairs {
 		sh(t, "nft flush ruleset")

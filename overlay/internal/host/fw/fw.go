@@ -125,6 +125,7 @@ type Desired struct {
 	// The Firewall fills in the remaining fields before it builds the rules.
 	outbound     outbound         // derived from the fields above and from foreign rules
 	reflected    []portForward    // the port forwards that NAT reflection repeats for the tunnels
+	hasFlowtable bool             // another program has a flowtable
 	dns          []netip.AddrPort // the listeners of RedirectDNS
 	missing      features         // the features that the table must not use
 	policyDigest string           // see digestPolicy
@@ -218,8 +219,8 @@ type Network struct {
 
 // Subnet is one subnet of a Network.
 type Subnet struct {
-	Link   string
-	Prefix netip.Prefix
+	Link   string       `json:"link"`
+	Prefix netip.Prefix `json:"prefix"`
 }
 
 // outbound classifies the unannounced sources of packets for the overlay. foreignRules.outbound derives the classes

@@ -34,6 +34,7 @@ type Firewall struct {
 	closed       bool          // Close or Detach was called
 	desired      *Desired      // the argument of the last Apply; nil before the first Apply
 	ruleComments []string      // the comments of the rules that we have installed or adopted; nil before that
+	handle       uint64        // the kernel's number for the table with those rules
 	wanted       wantedTable
 	backoff      backoff
 	installed    uint64     // how often the table was installed; see Generation
@@ -160,6 +161,7 @@ func (f *Firewall) apply(d Desired) error {
 	}
 	d.outbound = f.foreignNAT.outbound
 	d.reflected = f.foreignNAT.reflected
+	d.hasFlowtable = f.foreignNAT.hasFlowtable
 	d.generation = f.generationFor(d, known)
 	f.admitted.Store(new(d.outbound))
 	f.updateProtected(d) // also if the main table cannot be read or set
@@ -185,7 +187,10 @@ func (f *Firewall) applyMain(d Desired, have kernelState) error {
 		f.wanted.comments = comments(d, f.chains(d, have.foreignNAT))
 	}
 	want := f.wanted.comments
-	if have.exists && slices.Equal(have.comments, want) {
+	// A saved ruleset has the same comments, but nft does not restore every rule as it was.
+	isLoadedCopy := f.ruleComments != nil && have.handle != f.handle
+	if have.exists && slices.Equal(have.comments, want) && !isLoadedCopy {
+		f.handle = have.handle
 		if f.ruleComments == nil { // this process adopts the table of the previous process
 			f.hits = newHitCounters(d)
 			f.notInternet = d.notInternet()
@@ -195,7 +200,7 @@ func (f *Firewall) applyMain(d Desired, have kernelState) error {
 	}
 	// If another process has changed the table, the repair may have to wait, so that the two processes do not keep
 	// overwriting each other.
-	changedByOthers := f.ruleComments != nil && !slices.Equal(have.comments, f.ruleComments)
+	changedByOthers := isLoadedCopy || f.ruleComments != nil && !slices.Equal(have.comments, f.ruleComments)
 	if changedByOthers {
 		wait := f.backoff.lost(time.Now())
 		// If the owned table has failed, the main table has the only copy of the ACL, and is restored at once.
@@ -206,7 +211,11 @@ func (f *Firewall) applyMain(d Desired, have kernelState) error {
 	// The new table counts from zero, so the counters of the old table are read a last time.
 	f.readRejected()
 	_ = f.countHits() // without the old table there is nothing to count
-	return f.install(d, have.foreignNAT)
+	if err := f.install(d, have.foreignNAT); err != nil {
+		return err
+	}
+	f.handle = f.tableHandle(f.table)
+	return nil
 }
 
 // replaceTable replaces the table in one transaction. comments has one comment for each rule of the chains, in order.
@@ -241,12 +250,19 @@ func (f *Firewall) replaceTable(chains []chainRules, comments []string) error {
 
 // Close deletes our tables, except for the kill switch. It is idempotent; later calls of Apply return
 // ErrClosed.
-func (f *Firewall) Close() error { return f.close(f.remove) }
+func (f *Firewall) Close() error {
+	return f.close(func() error { return errors.Join(f.remove(), f.removeSavedCopy()) })
+}
 
 // CloseForRestart is Close, but the rules of Egress stay in force until the next run replaces or deletes the table.
 func (f *Firewall) CloseForRestart() error {
-	const noNextPort = 0 // the next run adds the exception for its own port
-	return f.close(func() error { return f.reduceToEgress(noNextPort) })
+	return f.close(func() error {
+		if f.desired != nil { // another process may have flushed the main table
+			return f.setEgress(*f.desired)
+		}
+		const noNextPort = 0 // the next run adds the exception for its own port
+		return f.reduceToEgress(noNextPort)
+	})
 }
 
 func (f *Firewall) close(clearTable func() error) error {
@@ -256,7 +272,7 @@ func (f *Firewall) close(clearTable func() error) error {
 		return nil
 	}
 	f.drops.close()
-	if err := errors.Join(f.protected.close(), clearTable()); err != nil {
+	if err := errors.Join(clearTable(), f.protected.close()); err != nil {
 		return fmt.Errorf("firewall: %w", err)
 	}
 	f.closed = true
@@ -271,7 +287,7 @@ func (f *Firewall) Detach() (err error) {
 	f.closed = true
 	f.drops.close()
 	if t := f.protected.table; t != nil {
-		err = errors.Join(f.files.PutConn(protectedName(f.link), t.conn), t.conn.Close())
+		err = errors.Join(f.files.PutConn(protectedFile(f.link), t.conn), t.conn.Close())
 	}
 	f.protected = protectedACL{}
 	return err
@@ -301,6 +317,7 @@ func (f *Firewall) deleteTable() error {
 // kernelState describes the ruleset of the kernel.
 type kernelState struct {
 	exists      bool              // the main table exists
+	handle      uint64            // the kernel's number for the main table
 	killSwitch  bool              // the table of the kill switch exists
 	comments    []string          // the comments of the rules in the main table, in order
 	chains      []*nftables.Chain // the chains of the main table
@@ -344,6 +361,7 @@ func (f *Firewall) readStateOnce() (kernelState, error) {
 			have.chains = append(have.chains, chain)
 		}
 	}
+	have.handle = f.tableHandle(f.table)
 	have.comments, err = f.ownComments()
 	return have, err
 }

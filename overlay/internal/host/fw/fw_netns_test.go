@@ -247,9 +247,12 @@ func TestOpenDeletesALeftoverTableOfOurs(t *testing.T) {
 		t.Fatal(err)
 	}
 	mustApply(t, f, Desired{MTU: 1420, Restrict: true}) // and then the process is gone
+	if err := f.Detach(); err != nil {
+		t.Fatal(err)
+	}
 	other := mustOpen(t, "pm1")
 	mustApply(t, other, Desired{MTU: 1420})
-	kept := sh(t, "nft list table inet planetmesh-pm1")
+	kept := sh(t, `nft list ruleset | sed '/^table inet planetmesh-pm0 /,/^}/d'`)
 	mustOpen(t, "pm0")
 	if diff := cmp.Diff(kept, sh(t, "nft list ruleset")); diff != "" {
 		t.Errorf("ruleset (-want +got):\n%s", diff)

@@ -43,6 +43,12 @@ func (*Firewall) Untracked() (packets uint64, needed bool, _ error) { return 0, 
 // SetKillSwitch returns an error that matches errors.ErrUnsupported.
 func SetKillSwitch(string, KillSwitch) error { return unsupported() }
 
+// SetEgress returns an error that matches errors.ErrUnsupported.
+func SetEgress(string, Egress) error { return unsupported() }
+
+// Supported returns an error that matches errors.ErrUnsupported.
+func Supported(string) error { return unsupported() }
+
 // ForwardsPort returns an error that matches errors.ErrUnsupported.
 func (*Firewall) ForwardsPort(policy.Flow) (bool, error) { return false, unsupported() }
 
@@ -58,8 +64,8 @@ func (*Firewall) Transit() ([2]Transit, uint64, error) { return [2]Transit{}, 0,
 // Leaks returns an error that matches errors.ErrUnsupported.
 func (*Firewall) Leaks() (Leaks, error) { return Leaks{}, unsupported() }
 
-// Offloading has no chain to report.
-func (*Firewall) Offloading() *Offloading { return nil }
+// HasFlowtable returns false.
+func (*Firewall) HasFlowtable() bool { return false }
 
 // Unprotected has no ACL to report on.
 func (*Firewall) Unprotected() error { return nil }

@@ -165,6 +165,22 @@ func (k kernel) comments(table string) ([]string, error) {
 	return all, nil
 }
 
+// tableHandle returns the number of a table of family inet, or 0 if it cannot be read. Each new table gets a new number.
+func (k kernel) tableHandle(table string) uint64 {
+	const handleAttribute = 4 // NFTA_TABLE_HANDLE
+	replies, _ := k.request(unix.NFT_MSG_GETTABLE, 0, nftables.TableFamilyINet,
+		netlink.Attribute{Type: unix.NFTA_TABLE_NAME, Data: append([]byte(table), 0)})
+	for _, m := range replies {
+		attributes, _ := netlink.UnmarshalAttributes(m.Data[min(len(m.Data), nfgenmsgLen):])
+		for _, a := range attributes {
+			if a.Type == handleAttribute && len(a.Data) == 8 {
+				return binary.BigEndian.Uint64(a.Data)
+			}
+		}
+	}
+	return 0
+}
+
 // nfgenmsgLen is the size of struct nfgenmsg (nfnetlink.h), which is before the
 // attributes of every message.
 const nfgenmsgLen = 4

@@ -208,7 +208,7 @@ func mustFilter(t *testing.T, text string) policy.Filter {
 
 func TestKernelWithoutOwnedTablesIsNamedAndGetsItsACLBackAtOnce(t *testing.T) {
 	k := &fakeKernel{generations: []uint32{1}, change: func(batch []byte) error {
-		if bytes.Contains(batch, []byte(protectedName("pm0"))) {
+		if bytes.Contains(batch, []byte(protectedName("pm0"))) || bytes.Contains(batch, []byte("-try-")) {
 			return unix.EINVAL
 		}
 		return nil
@@ -220,7 +220,10 @@ func TestKernelWithoutOwnedTablesIsNamedAndGetsItsACLBackAtOnce(t *testing.T) {
 	if err := f.Apply(Desired{Policy: mustFilter(t, "deny from any to any")}); err != nil {
 		t.Fatal(err)
 	}
-	if err := f.Unprotected(); !errors.Is(err, errors.ErrUnsupported) || !strings.Contains(err.Error(), "Linux 5.12") {
+	if err := k.kernel().supported("pm0"); !errors.Is(err, errors.ErrUnsupported) || !strings.Contains(err.Error(), "Linux 5.12") {
+		t.Errorf("supported = %v", err)
+	}
+	if err := f.Unprotected(); !errors.Is(err, errors.ErrUnsupported) {
 		t.Errorf("Unprotected = %v", err)
 	}
 	for n := range 2 * immediateRepairs { // this kernel forgets every table

@@ -1,6 +1,7 @@
 package fw
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -11,12 +12,40 @@ import (
 )
 
 // Between two runs, the main table has only the chains of Egress, so that packets of the mesh do not leave unencrypted
-// through an uplink during a restart. Every release deletes or replaces that table when it starts, so the chains do not
+// through an uplink meanwhile. Every release deletes or replaces that table when it starts, so the chains do not
 // outlast a downgrade (docs/decisions/0018-verdicts-are-a-cache.md).
 
 // nextPortChain accepts the encrypted packets of a process that has not called Apply yet. The port of that process may
 // differ from the port of the last run.
 const nextPortChain = "egress-next-port"
+
+// SetEgress makes the main table as it is between two runs. It needs neither a Firewall nor the overlay interface.
+// It returns the same errors as Open.
+func SetEgress(link string, e Egress) error {
+	if err := checkLink(link); err != nil {
+		return err
+	}
+	return (&Firewall{table: TableName(link), link: link}).setEgress(Desired{Egress: e})
+}
+
+// setEgress replaces the main table with the chains of d.Egress.
+func (f *Firewall) setEgress(d Desired) error {
+	have, err := f.readState()
+	if err != nil {
+		return err
+	}
+	if !d.Egress.applies() {
+		return f.deleteTable()
+	}
+	d.hasFlowtable = have.foreignNAT.hasFlowtable
+	for _, missing := range []features{f.missing, featureConntrack} {
+		chains := egressChains(f.link, d.without(missing), afterAll-1)
+		if err = f.replaceTable(chains, comments(d, chains)); !errors.Is(err, errors.ErrUnsupported) {
+			break
+		}
+	}
+	return err
+}
 
 func isEgressChain(c *nftables.Chain) bool {
 	return strings.HasPrefix(c.Name, "egress") || c.Name == leakChain

@@ -1,35 +1,41 @@
 package fw
 
 import (
-	"fmt"
+	"errors"
 	"slices"
+
+	"github.com/google/nftables"
+	"github.com/mdlayher/netlink"
+	"golang.org/x/sys/unix"
 )
 
-// A flowtable forwards the packets of established connections in the ingress hook, past all chains of the ACL
-// (Documentation/networking/nf_flowtable.rst). No rule in our tables can prevent that. So this file only finds the
-// foreign rules that add connections to a flowtable, and the gateway reports them.
+// A flowtable forwards the packets of established connections in the ingress hook, past all of our chains
+// (Documentation/networking/nf_flowtable.rst). Another program's forward chain adds a connection to the flowtable, even if
+// our postrouting chains then drop the packet. So on a host with a flowtable, we drop such packets before that chain.
+// hostnet.Conntrack.StopDenied ends the connections that are offloaded already.
 
-// Offloading returns the foreign chain that may offload the connections of a tunnel, as of the last Apply or Repair.
-// It returns nil if there is no such chain.
-func (f *Firewall) Offloading() *Offloading {
+// HasFlowtable reports whether another program had a flowtable at the last Apply or Repair.
+func (f *Firewall) HasFlowtable() bool {
 	f.lock()
 	defer f.unlock()
-	return f.foreignNAT.offloading
+	return f.foreignNAT.hasFlowtable
 }
 
-// offloading returns the first foreign chain that may offload the connections of one of the tunnels, or nil.
-func (r foreignRules) offloading(tunnels []string) *Offloading {
-	for _, c := range r.forward {
-		for _, tunnel := range tunnels {
-			if found := c.offloadingChain(tunnel); found != nil {
-				return &Offloading{
-					Chain:      fmt.Sprintf("chain %s of table %s %s", found.Name, familyName(found.Table.Family), found.Table.Name),
-					Unreadable: slices.Contains(c.rules.rulesOf(found), unreadableRule),
-					Tunnel:     tunnel,
-					Tunnels:    tunnels,
-				}
-			}
-		}
+// anyFlowtable reports whether any table has a flowtable, or may have one because the kernel does not answer.
+func (k kernel) anyFlowtable() bool {
+	replies, err := k.request(unix.NFT_MSG_GETFLOWTABLE, netlink.Dump, nftables.TableFamilyUnspecified)
+	return len(replies) > 0 || err != nil && !errors.Is(err, errors.ErrUnsupported)
+}
+
+// offloadChains returns the chain that keeps denied connections out of the flowtables. It drops the packets of the
+// conntrack entries that StopDenied has marked.
+func offloadChains(link string, d Desired, priority nftables.ChainPriority) []chainRules {
+	if !d.hasFlowtable || !d.Policy.Denies() {
+		return nil
 	}
-	return nil
+	tunnels := d.tunnels(link)
+	return []chainRules{{baseChain("before-flowtable", nftables.ChainHookForward, priority), slices.Concat(
+		onEach(tunnels, matchInput, goTo(parentDeniedChain)),
+		onEach(tunnels, matchOutput, goTo(parentDeniedChain)),
+	)}}
 }

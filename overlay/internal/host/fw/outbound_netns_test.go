@@ -90,9 +90,6 @@ func TestUnannouncedSourcesNeedToBeContainersOrChosen(t *testing.T) {
 			remote := netip.MustParsePrefix("192.168.20.0/24")
 			mustApply(t, f, Desired{Restrict: true, Prefixes: lan.Subnets, Networks: []Network{lan, tt.network}, Remote: []netip.Prefix{remote},
 				RemoteAddress: remote.Addr()})
-			if owned := f.protected.table != nil; owned != (len(f.Blocked()) > 0) {
-				t.Errorf("%s, %s: owned table %t, blocked %v", tt.name, iptables, owned, f.Blocked())
-			}
 			var chosen []string
 			for _, s := range f.foreignNAT.outbound.selected {
 				chosen = append(chosen, strings.TrimSpace(strings.TrimSuffix(fmt.Sprintf("%s %v to %v", s.link, s.from, s.to), " to 0.0.0.0/0")))

@@ -63,16 +63,16 @@ func (f Facts) winningRoute(p netip.Prefix, selects func(HostRoute) bool) (HostR
 //   - Without a route of its own, p would follow a default route, and not a summary route of the host.
 //   - The guard route would cut this host off from neither a connected network nor a router.
 //
-// A pushed route, which DHCP or a router advertisement has installed on an uplink, counts as a default route here,
-// because the operator has not chosen it.
+// A route on an uplink counts as a default route here, unless Unencrypted covers p.
 func (f Facts) NeedsGuard(p netip.Prefix) bool {
+	isListed := cidr.CoveredBy(p, f.Unencrypted)
 	for r := range f.Routes.Covering(p) {
 		isSummary := r.Prefix.Bits() < p.Bits() && r.Prefix.Bits() >= minSpecificBits
-		if isSummary && !f.isOverlay(r.Interface) && !f.isPushed(r) {
+		if isSummary && !f.isOverlay(r.Interface) && (isListed || !f.isUnchosen(r)) {
 			return false
 		}
 	}
-	_, occupied := f.occupied(p, f.isPushed)
+	_, occupied := f.occupied(p, f.isUnchosen)
 	return !occupied
 }
 

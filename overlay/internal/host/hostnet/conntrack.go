@@ -30,7 +30,7 @@ const (
 	// label has no room (nf_ct_labels_ext_add in include/net/netfilter/nf_conntrack_labels.h).
 	LabelWritable Labels = 1 << 61
 	// LabelParentDenied says that a conntrack helper has derived the flow from a connection that the ACL denies.
-	// An example is the data connection of a denied FTP session.
+	// An example is the data connection of a denied FTP session. On a host with a flowtable, each denied flow has the label.
 	LabelParentDenied Labels = 1 << 60
 )
 

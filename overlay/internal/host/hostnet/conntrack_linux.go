@@ -59,17 +59,18 @@ type request struct {
 type entryRequest struct {
 	request
 	family uint8
+	flags  int // further flags of the netlink message
 }
 
 // addressedTo returns the request for an entry. listed are the attributes with which the kernel has listed that entry.
 func (r request) addressedTo(e flowEntry, listed []byte) entryRequest {
 	r.attributes = slices.Concat(entryName(listed), r.attributes)
-	return entryRequest{r, e.original.family()}
+	return entryRequest{request: r, family: e.original.family()}
 }
 
 // send reports whether the request has changed its entry. An entry that has ended by itself is no error.
 func (r entryRequest) send() (changed bool, _ error) {
-	err := conntrack(r.family, r.operation, unix.NLM_F_ACK, r.attributes, nil)
+	err := conntrack(r.family, r.operation, r.flags|unix.NLM_F_ACK, r.attributes, nil)
 	if errors.Is(err, unix.ENOENT) {
 		return false, nil
 	}

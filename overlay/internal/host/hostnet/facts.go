@@ -31,6 +31,8 @@ type Facts struct {
 	IPv6 bool
 	// Distance is Config.Distance, which determines the metric of the routes through the overlay.
 	Distance uint8
+	// Unencrypted is Config.Unencrypted.
+	Unencrypted []netip.Prefix
 }
 
 // Interface is a network interface of the host.

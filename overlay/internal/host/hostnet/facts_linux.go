@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"log/slog"
 	"net"
 	"slices"
 
@@ -25,9 +26,20 @@ func (h *Host) Facts() (Facts, error) {
 	return f, nil
 }
 
+// ReadFacts returns the Facts of a gateway that another process runs with the overlay interface link. It changes nothing.
+func ReadFacts(link string) (Facts, error) {
+	nl, err := netlink.NewHandle(unix.NETLINK_ROUTE)
+	if err != nil {
+		return Facts{}, fmt.Errorf("host network: open netlink: %w", err)
+	}
+	h := &Host{cfg: Config{Link: link}, log: slog.New(slog.DiscardHandler), nl: nl, routes: new(mirror), journal: &journal{link: link}}
+	defer h.closeSockets()
+	return h.facts()
+}
+
 // facts does the work of Facts. The caller holds the lock.
 func (h *Host) facts() (Facts, error) {
-	f := Facts{IPv6: h.sys.ipv6(h.cfg.Link), Bypass: h.bypass, Distance: h.cfg.Distance}
+	f := Facts{IPv6: h.sys.ipv6(h.cfg.Link), Bypass: h.bypass, Distance: h.cfg.Distance, Unencrypted: h.cfg.Unencrypted}
 	names, err := h.readInterfaces(&f)
 	if err != nil {
 		return Facts{}, err

@@ -219,13 +219,14 @@ func TestGuestTakesNothingFromItsLAN(t *testing.T) {
 	}
 }
 
-func TestRouteThatAnUplinkHasPushedDoesNotReplaceAGuard(t *testing.T) {
+func TestRouteOnAnUplinkReplacesAGuardOnlyForAListedPrefix(t *testing.T) {
+	const protocolDHCP = 16
 	for _, tt := range []struct {
 		prefix, via, link string
 		protocol          int
 		guarded           bool
 	}{
-		{"172.16.0.0/12", "203.0.113.1", "wan0", 4, false},
+		{"172.16.0.0/12", "203.0.113.1", "wan0", 4, true},
 		{"172.16.0.0/12", "192.168.10.254", "lan0", protocolDHCP, false},
 		{"172.16.0.0/12", "203.0.113.1", "wan0", protocolDHCP, true},
 		{"198.18.0.1/32", "172.30.0.1", "wan0", protocolDHCP, true},
@@ -236,6 +237,10 @@ func TestRouteThatAnUplinkHasPushedDoesNotReplaceAGuard(t *testing.T) {
 		f.Routes = f.Routes.With(r)
 		if got := f.NeedsGuard(netip.MustParsePrefix("172.30.0.0/24")); got != tt.guarded {
 			t.Errorf("with %v, the prefix needs a guard: %v", r, got)
+		}
+		f.Unencrypted = []netip.Prefix{netip.MustParsePrefix("172.30.0.0/16")}
+		if tt.prefix == "172.16.0.0/12" && f.NeedsGuard(netip.MustParsePrefix("172.30.0.0/24")) {
+			t.Errorf("with %v, a listed prefix needs a guard", r)
 		}
 	}
 }

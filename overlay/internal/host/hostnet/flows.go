@@ -28,6 +28,14 @@ type Flow struct {
 	Unreplied bool
 	// Timeout is how long the entry stays without another packet.
 	Timeout time.Duration
+	// Parent is the connection for which a conntrack helper has expected this flow, or the zero value.
+	Parent Parent
+}
+
+// Parent identifies a connection by its original tuple.
+type Parent struct {
+	From, To netip.AddrPort
+	TCP      bool
 }
 
 // Connection returns the flow as Revise describes it.

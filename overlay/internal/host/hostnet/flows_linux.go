@@ -51,6 +51,7 @@ type flowEntry struct {
 	replied         bool    // both sides have sent
 	liberal         bool    // sequence numbers are not checked
 	zoned           bool    // the entry is not of zone 0
+	offloaded       bool    // a flowtable forwards the packets
 	helped          bool    // a conntrack helper reads the connection
 	parent          flowKey // the connection whose helper has expected this connection
 	midstreamMark   bool    // the entry has MarkMidstream
@@ -74,6 +75,9 @@ func (Conntrack) Flows(each func(Flow)) error {
 		f := Flow{
 			From: e.original.from, To: e.original.to, TCP: e.original.protocol == unix.IPPROTO_TCP,
 			Midstream: e.midstream(), Unreplied: !e.replied, Timeout: e.timeout,
+		}
+		if e.hasParent() {
+			f.Parent = Parent{From: e.parent.from, To: e.parent.to, TCP: e.parent.protocol == unix.IPPROTO_TCP}
 		}
 		// Where the reply tuple is not the reverse of the original tuple, the flow is translated.
 		if source := e.reply.to.Addr(); source != f.From.Addr() {
@@ -134,11 +138,26 @@ func (c Conntrack) Add(flows []Flow) (first error) {
 			first = cmp.Or(first, fmt.Errorf("add conntrack entry from %v to %v: %w", key.from, key.to, err))
 		}
 	}
+	const create = unix.NLM_F_CREATE | unix.NLM_F_EXCL
 	for key, data := range reversed {
 		send(key, nl.IPCTNL_MSG_CT_DELETE, 0, data, unix.ENOENT)
 	}
 	for key, f := range missing {
-		send(key, nl.IPCTNL_MSG_CT_NEW, unix.NLM_F_CREATE|unix.NLM_F_EXCL, encodeFlow(f), unix.EEXIST)
+		if f.Parent == (Parent{}) {
+			send(key, nl.IPCTNL_MSG_CT_NEW, create, encodeFlow(f), unix.EEXIST)
+		}
+	}
+	for key, f := range missing {
+		if f.Parent == (Parent{}) {
+			continue
+		}
+		// The kernel needs the entry of the parent, which may have ended, as a TFTP request does. The new entry keeps its tuple.
+		parent := Flow{From: f.Parent.From, To: f.Parent.To, TCP: f.Parent.TCP, Timeout: time.Minute}
+		hadEnded := conntrack(key.family(), nl.IPCTNL_MSG_CT_NEW, create|unix.NLM_F_ACK, encodeFlow(parent), nil) == nil
+		send(key, nl.IPCTNL_MSG_CT_NEW, create, append(encodeFlow(f), encodeTuple(ctaParent, parent.key())...), unix.EEXIST)
+		if hadEnded {
+			send(key, nl.IPCTNL_MSG_CT_DELETE, 0, encodeTuple(nl.CTA_TUPLE_ORIG, parent.key()), unix.ENOENT)
+		}
 	}
 	for key, data := range outdated {
 		send(key, nl.IPCTNL_MSG_CT_NEW, 0, data, unix.ENOENT)
@@ -177,6 +196,7 @@ func parseFlow(m []byte) (e flowEntry) {
 	flags := bigEndian(attribute(tcp, nl.CTA_PROTOINFO_TCP_FLAGS_ORIGINAL)) >> 8 // one byte of flags, then one byte of mask
 	e.liberal = flags&tcpLiberal != 0
 	e.zoned = attribute(m, nl.CTA_ZONE) != nil
+	e.offloaded = bigEndian(attribute(m, nl.CTA_STATUS))&statusOffloaded != 0
 	e.helped = attribute(m, ctaHelper) != nil
 	if parent := attribute(m, ctaParent); parent != nil {
 		e.parent = parseTuple(parent)

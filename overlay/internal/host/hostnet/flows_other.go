@@ -17,3 +17,6 @@ func (Conntrack) Revise([]netip.Prefix, func(Connection) Revision) (int, error) 
 
 // FollowParents returns an error that matches errors.ErrUnsupported.
 func (Conntrack) FollowParents(func(Connection) Verdict) error { return unsupported() }
+
+// StopDenied returns an error that matches errors.ErrUnsupported.
+func (Conntrack) StopDenied(func(Connection) Verdict, bool) error { return unsupported() }

@@ -91,6 +91,22 @@ func (g *Guard) Set(want []netip.Prefix) error {
 	return errors.Join(errs...)
 }
 
+// Prefixes returns the guarded prefixes.
+func (g *Guard) Prefixes() (guarded []netip.Prefix, _ error) {
+	for _, family := range families {
+		have, err := g.marked(family)
+		if err != nil {
+			return nil, fmt.Errorf("guard routes: %w", err)
+		}
+		for _, r := range have {
+			if isGuard(r) && uint32(r.Priority)&guardHashMask == g.nameHash {
+				guarded = append(guarded, prefixOf(r.Dst, family))
+			}
+		}
+	}
+	return guarded, nil
+}
+
 // Add guards these prefixes too, and goes on after errors.
 func (g *Guard) Add(prefixes []netip.Prefix) error {
 	var errs []error

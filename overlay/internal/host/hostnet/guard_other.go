@@ -21,3 +21,9 @@ func (*Guard) Add([]netip.Prefix) error { return unsupported() }
 
 // Forget returns an error that matches errors.ErrUnsupported.
 func Forget([]netip.Prefix, func(Connection) bool) (int, error) { return 0, unsupported() }
+
+// Prefixes returns an error that matches errors.ErrUnsupported.
+func (*Guard) Prefixes() ([]netip.Prefix, error) { return nil, unsupported() }
+
+// ReadFacts returns an error that matches errors.ErrUnsupported.
+func ReadFacts(string) (Facts, error) { return Facts{}, unsupported() }

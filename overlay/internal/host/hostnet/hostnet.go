@@ -143,6 +143,8 @@ type Config struct {
 	// Distance is the administrative distance that FRRouting sees for the routes through the overlay interface,
 	// up to MaxDistance. It becomes the top byte of their metric.
 	Distance uint8
+	// Unencrypted are the destinations for which a route on an uplink counts as the choice of the operator.
+	Unencrypted []netip.Prefix
 	// AllowBadDisk changes the host even if the disk is full, read-only or failing, and ignores a damaged journal.
 	// Close still undoes the changes; the next Open after a crash does not.
 	AllowBadDisk bool

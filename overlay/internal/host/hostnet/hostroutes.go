@@ -63,17 +63,24 @@ func (f Facts) LeavesHost(r HostRoute) bool {
 	return ok && !i.Loopback && !i.Ours
 }
 
-// PublicRoutes returns the routes to particular networks of the internet, without connected subnets. It leaves out the
-// routes from DHCP and router advertisements on an uplink, with which a provider could lead any traffic past an exit.
-func (f Facts) PublicRoutes() []HostRoute {
+// PublicRoutes returns the routes to particular networks of the internet, without connected subnets. Of a route on an
+// uplink, it returns only the parts in Unencrypted, because a provider could lead any traffic past an exit.
+func (f Facts) PublicRoutes() (public []HostRoute) {
 	uplinks := Links(f.Uplinks())
-	return f.internetRoutes(func(r HostRoute) bool {
-		// Skip default routes, connected subnets, and the routes of other gateways on this host.
-		if r.Prefix.Bits() < minSpecificBits || r.Protocol == ProtocolKernel || r.Protocol == RouteProtocol {
-			return false
+	// Skip default routes, connected subnets, and the routes of other gateways on this host.
+	isParticular := func(r HostRoute) bool {
+		return r.Prefix.Bits() >= minSpecificBits && r.Protocol != ProtocolKernel && r.Protocol != RouteProtocol
+	}
+	for _, r := range f.internetRoutes(isParticular) {
+		parts := []netip.Prefix{r.Prefix}
+		if slices.Contains(uplinks, r.Interface) {
+			parts = cidr.Intersect(parts, f.Unencrypted)
 		}
-		return !r.isFromProvider(uplinks)
-	})
+		for _, r.Prefix = range parts {
+			public = append(public, r)
+		}
+	}
+	return public
 }
 
 // internetRoutes returns the routes outside of the overlay that overlap the internet, and for which selects is true.

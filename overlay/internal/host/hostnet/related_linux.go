@@ -104,6 +104,11 @@ func markExpected(verdictOf func(parent flowKey) Verdict) error {
 			requests = append(requests, request{nl.IPCTNL_MSG_CT_NEW, attributes}.addressedTo(e, m))
 		}
 	})
+	return errors.Join(err, sendMarks(requests))
+}
+
+// sendMarks sends the requests of encodeParentVerdict, and goes on after errors.
+func sendMarks(requests []entryRequest) (err error) {
 	for _, r := range requests {
 		_, changeErr := r.send()
 		// The mark is enough in these two cases (ctnetlink_attach_labels in net/netfilter/nf_conntrack_netlink.c).

@@ -46,7 +46,7 @@ func TestKernelsOrderDecidesBetweenAForeignRouteAndOurs(t *testing.T) {
 		{"BIRD", "192.168.20.0/24", bird, 32, false, true, true},
 		{"BIRD as a backup", "192.168.20.0/24", bird, 4096, false, false, true},
 		{"a part", "192.168.20.0/25", static, 0, false, false, true},
-		{"summary route", "192.168.0.0/16", ospf, 20, false, false, false},
+		{"summary route on the uplink", "192.168.0.0/16", ospf, 20, false, false, true},
 		{"half a default route", "128.0.0.0/1", static, 0, false, false, true},
 		{"connected network with a high metric", "192.168.20.0/24", ProtocolKernel, 5000, true, false, false},
 	} {

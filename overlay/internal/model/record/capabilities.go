@@ -39,6 +39,6 @@ const (
 	HasLeaves         Capabilities = 1 << 30 // serves leaves, and its directory is not empty
 	PolicyUnconfirmed Capabilities = 1 << 31 // rolls back the policy of Record.Policy unless it is confirmed
 	PolicyNotInForce  Capabilities = 1 << 49 // has the policy of Record.Policy, and has not installed its rules yet
-	Unfiltered        Capabilities = 1 << 50 // forwards packets that no ACL filters, as with keepHost or a flowtable
+	Unfiltered        Capabilities = 1 << 50 // forwards packets that no ACL filters, because its rules do not load
 	AllowsOutbound    Capabilities = 1 << 59 // the policy of Record.Policy has neither an outbound deny rule nor imports
 )

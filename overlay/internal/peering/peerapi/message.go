@@ -154,6 +154,14 @@ type TrackedFlow struct {
 	TCP     bool           `json:"tcp,omitempty"`
 	Seconds uint32         `json:"seconds"`           // the time until the entry expires
 	Replied bool           `json:"replied,omitempty"` // UDP only: the sender has forwarded both directions
+	Parent  TrackedParent  `json:"parent,omitzero"`   // the connection for which a conntrack helper has expected the flow
+}
+
+// TrackedParent identifies a connection as a TrackedFlow does.
+type TrackedParent struct {
+	From netip.AddrPort `json:"from"`
+	To   netip.AddrPort `json:"to"`
+	TCP  bool           `json:"tcp,omitempty"`
 }
 
 // Trace is what a gateway knows about a flow to its site. It answers OpTrace, OpObserve and OpObserved. A gateway of

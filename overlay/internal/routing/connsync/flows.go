@@ -13,7 +13,10 @@ import (
 
 // tracked converts a conntrack entry to the form in which it is sent and stored. Only UDP flows have Replied.
 func tracked(f hostnet.Flow) peerapi.TrackedFlow {
-	return peerapi.TrackedFlow{From: f.From, To: f.To, TCP: f.TCP, Seconds: uint32(f.Timeout / time.Second), Replied: !f.TCP && !f.Unreplied}
+	return peerapi.TrackedFlow{
+		From: f.From, To: f.To, TCP: f.TCP, Seconds: uint32(f.Timeout / time.Second), Replied: !f.TCP && !f.Unreplied,
+		Parent: peerapi.TrackedParent(f.Parent),
+	}
 }
 
 // entryFor returns the conntrack entry for a received or stored flow. The entry has the NAT of Config.Map, and lasts
@@ -25,6 +28,10 @@ func (s *Service) entryFor(f peerapi.TrackedFlow, timeout time.Duration) hostnet
 		TCP:       f.TCP,
 		Unreplied: !f.TCP && !f.Replied,
 		Timeout:   min(time.Duration(f.Seconds)*time.Second, timeout),
+	}
+	sameFamily := func(a netip.AddrPort) bool { return a.Addr().BitLen() == f.From.Addr().BitLen() }
+	if sameFamily(f.Parent.From) && sameFamily(f.Parent.To) {
+		flow.Parent = hostnet.Parent(f.Parent)
 	}
 	if mapped := s.cfg.Map.ToMesh(f.From.Addr()); mapped != f.From.Addr() {
 		flow.NATFrom = mapped

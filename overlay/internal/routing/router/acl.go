@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"net/netip"
 	"slices"
+	"sync"
 
 	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
@@ -18,6 +19,7 @@ func (h *kernel) Prepare(want State) {
 	if h.applied.Load() == nil {
 		return
 	}
+	want = h.withInherited(want)
 	h.addUnreachable(want.Held())
 	h.fw.applyKeepingAttached(h.firewallRules(want, h.Facts()))
 }
@@ -26,9 +28,6 @@ func (h *kernel) Prepare(want State) {
 func (h *kernel) Unenforced() error { return h.fw.unenforced() }
 
 func (h *kernel) CountHits() error {
-	if h.fw.table == nil {
-		return nil
-	}
 	return h.fw.table.CountHits()
 }
 
@@ -36,7 +35,10 @@ func (h *kernel) CountHits() error {
 // connection of FTP belongs to a control connection, and the ACL has judged only that parent.
 // followParents stops the flow if the ACL denies the parent, and lets the flow go on if the ACL allows the parent again.
 func (h *kernel) followParents(want State) {
-	if h.fw.table == nil || want.Filter.Equal(h.parentsACL) {
+	h.denied.mu.Lock()
+	defer h.denied.mu.Unlock()
+	h.denied.want = &want
+	if want.Filter.Equal(h.parentsACL) {
 		return
 	}
 	var err error
@@ -50,6 +52,38 @@ func (h *kernel) followParents(want State) {
 	}
 }
 
+// deniedFlows remembers for which state the denied connections were last kept out of the flowtables.
+type deniedFlows struct {
+	mu           sync.Mutex // held while entries get their verdicts
+	want         *State     // the state with the ACL in force; nil before the first Apply
+	filter       policy.Filter
+	hasFlowtable bool
+}
+
+// stopDenied ends the denied connections that a flowtable forwards, after a change of the ACL or a new flowtable.
+func (h *kernel) stopDenied() {
+	d := &h.denied
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	hasFlowtable := h.fw.table.HasFlowtable()
+	if d.want == nil || d.want.Filter.Equal(d.filter) && hasFlowtable == d.hasFlowtable {
+		return
+	}
+	var err error
+	if d.want.Filter.Denies() { // otherwise no rule reads the denials
+		err = hostnet.Conntrack{}.StopDenied(d.want.verdicts(h.Facts()), hasFlowtable)
+	}
+	if !hasFlowtable { // followParents reports a kernel whose entries cannot be read
+		err = nil
+	}
+	h.cfg.Report.Scope("flowtable").WarnIf(check.FirewallConnections,
+		"offloaded flows may outlast a deny rule; load the module nf_conntrack_netlink", err)
+	if err == nil {
+		d.filter = d.want.Filter
+		d.hasFlowtable = hasFlowtable
+	}
+}
+
 // denies returns a function that predicts whether the ACL denies the connection of a conntrack entry. See verdicts.
 func (s State) denies(facts hostnet.Facts) func(hostnet.Connection) bool {
 	verdictOf := s.verdicts(facts)
@@ -60,8 +94,8 @@ func (s State) denies(facts hostnet.Facts) func(hostnet.Connection) bool {
 // the function infers the direction from the addresses, and picks the part of the ACL for that direction. In an entry, From
 // and To are the addresses before NAT, and NATFrom and NATTo the addresses after NAT.
 //
-// The prediction decides only about the flows that a conntrack helper expects. The rules in nftables judge each other packet
-// by its interface.
+// The prediction decides only about the flows that a conntrack helper expects, or a flowtable may offload. The rules in
+// nftables judge each other packet by its interface.
 func (s State) verdicts(facts hostnet.Facts) func(hostnet.Connection) hostnet.Verdict {
 	attached := s.attachedSources()
 	// isRemote reports whether this host routes an address into the mesh.

@@ -48,7 +48,8 @@ func (h *kernel) check() {
 	h.fw.checkForeignRules(attachedToMesh, lans)
 	h.fw.checkPolicyRouting(onHost.Announced)
 	h.fw.checkPort(h.cfg.Port.LocalPort(), c.uplinks())
-	h.stale.revise(h.fw.generation())
+	h.stale.revise(h.fw.table.Generation())
+	h.stopDenied()
 	report.Set(check.Map, mapWarnings(h.cfg.Map, *want)...)
 	if h.cfg.KeepHost { // otherwise Apply enables forwarding, or returns why it cannot
 		report.Set(check.Forwarding, c.forwarding()...)

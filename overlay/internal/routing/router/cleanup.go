@@ -15,16 +15,20 @@ import (
 // CleanupConfig describes a gateway that does not run. The fields are those of Config and DatapathConfig.
 type CleanupConfig struct {
 	Interface, Owner, Dir string
-	KeepHost              bool
-	// Restart keeps the unreachable routes for the next run. Cleanup still deletes the nftables table, because the next run
-	// may have KeepHost.
-	Restart bool
-	Log     *slog.Logger
+	Log                   *slog.Logger
 }
 
 // Cleanup restores the host after a run that has left its configuration behind. It returns fs.ErrExist if another process
 // has the interface, because the routes and rules with that name then belong to that process.
 func Cleanup(cfg CleanupConfig) error {
+	if err := cleanUpInterface(cfg); err != nil {
+		return err
+	}
+	return removeStoredProtection(cfg.Dir)
+}
+
+// cleanUpInterface is Cleanup without the files for the next boot.
+func cleanUpInterface(cfg CleanupConfig) error {
 	if cfg.Dir == "" {
 		return errNoDir
 	}
@@ -45,20 +49,11 @@ func Cleanup(cfg CleanupConfig) error {
 	}
 	attached := attachments{dir: cfg.Dir, log: cfg.Log}
 	leaks := leakGuard{
-		guard:    hostnet.NewGuard(cfg.Interface, cfg.Log),
-		link:     cfg.Interface,
-		keepHost: cfg.KeepHost,
-		stale:    newStaleFlows(cfg.Dir, cfg.Log),
-		owned:    true,
+		guard: hostnet.NewGuard(cfg.Interface, cfg.Log),
+		link:  cfg.Interface,
+		stale: newStaleFlows(cfg.Dir, cfg.Log),
 	}
-	errs := []error{leaks.close(host, cfg.Restart), host.Close(), attached.cleanUp()}
-	if !cfg.KeepHost {
-		errs = append(errs, removeTable(cfg))
-	}
-	if err := errors.Join(errs...); err != nil || cfg.Restart {
-		return err
-	}
-	return errors.Join(storeKillSwitch(cfg.Dir, cfg.Interface, fw.KillSwitch{}), removeLastRun(cfg.Dir))
+	return errors.Join(leaks.remove(host), host.Close(), attached.cleanUp(), removeTable(cfg))
 }
 
 // removeTable deletes the main nftables table, including the rule for uplinks.

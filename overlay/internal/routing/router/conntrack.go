@@ -2,7 +2,9 @@ package router
 
 import (
 	"cmp"
+	"errors"
 	"net/netip"
+	"slices"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
@@ -15,21 +17,31 @@ type Conntrack struct {
 	host *kernel
 }
 
-// ConntrackOf returns the conntrack table of a host. The result is false for a host without an ACL in nftables.
+// ConntrackOf returns the conntrack table of a host. The result is false for a host without a TUN device.
 func ConntrackOf(h Host) (Conntrack, bool) {
 	k, ok := h.(*kernel)
-	return Conntrack{host: k}, ok && k.fw.table != nil
+	return Conntrack{host: k}, ok
 }
 
 // Denies reports whether the ACL of the host has a deny rule.
 func (c Conntrack) Denies() bool { return c.host.fw.denies.Load() }
 
 // Add adds the flows that another gateway of the site has handed over. A new entry has no cached verdict, so the rules judge
-// its next packet. prefersCopy resolves a conflict between a UDP flow and a local entry.
+// its next packet, or its parent. prefersCopy resolves a conflict between a UDP flow and a local entry.
 func (c Conntrack) Add(flows []hostnet.Flow) error {
 	model := cmp.Or(c.host.applied.Load(), &State{Site: new(site.Model)}).Site
 	c.Replaces = func(f hostnet.Flow, replied bool) bool { return !f.TCP && c.prefersCopy(f, replied, model) }
-	return c.Conntrack.Add(flows)
+	err := c.Conntrack.Add(flows)
+	if !slices.ContainsFunc(flows, func(f hostnet.Flow) bool { return f.Parent != hostnet.Parent{} }) {
+		return err
+	}
+	d := &c.host.denied
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.want == nil || !d.want.Filter.Denies() {
+		return err
+	}
+	return errors.Join(err, c.FollowParents(d.want.verdicts(c.host.Facts())))
 }
 
 // prefersCopy reports whether the copy of a UDP flow replaces a local entry of the opposite direction. Such conflicts arise

@@ -17,11 +17,10 @@ type DatapathConfig struct {
 	Interface string
 	MTU       int
 	Owner     string // the gateway's ID, which marks the interface as ours
-	KeepHost  bool
-	Virtual   bool // the program supplies the socket
-	Simulated bool // a simulation supplies the device
-	Shaping   bool // the gateway shapes its traffic
-	Inherited bool // the TUN device of the previous process is taken over
+	Virtual   bool   // the program supplies the socket
+	Simulated bool   // a simulation supplies the device
+	Shaping   bool   // the gateway shapes its traffic
+	Inherited bool   // the TUN device of the previous process is taken over
 }
 
 // Datapath is the WireGuard implementation of this run.
@@ -84,8 +83,6 @@ func addKernelInterface(cfg DatapathConfig) (found bool, err error) {
 		return false, errors.New("the program has a network of its own")
 	case cfg.Shaping:
 		return false, errors.New("the kernel's WireGuard cannot shape")
-	case cfg.KeepHost:
-		return false, errors.New("it needs nftables rules, which keepHost forbids")
 	}
 	if found, err = hostnet.AddWireGuard(cfg.Interface, cfg.Owner, cfg.MTU); err != nil || found {
 		return found, err

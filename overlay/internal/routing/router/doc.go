@@ -10,7 +10,6 @@
 // # Terms
 //
 //	facts          a snapshot of the host's interfaces, addresses and routes (hostnet.Facts)
-//	pushed route   a route for a particular network that DHCP or a router advertisement has installed on an uplink
 //	held           a prefix of the mesh that has an unreachable route, so that it never follows a default route
 //	SNAT mode      the hosts of a prefix see this gateway as the source of connections from the mesh
 //	journal        a file that lists the changes to the host, so that they can be undone after a crash

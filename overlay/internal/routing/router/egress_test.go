@@ -9,7 +9,6 @@ import (
 
 	"github.com/planetmesh/planetmesh/overlay/internal/host/fw"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
-	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
 )
 
 func card(name string, addresses ...string) hostnet.Interface {
@@ -21,33 +20,26 @@ func card(name string, addresses ...string) hostnet.Interface {
 }
 
 func TestDefaultRouteLeadsIntoTheSiteOnlyBesideItsRouter(t *testing.T) {
-	lan, bare := card("lan0", "10.2.1.1/24"), card("lan0", "fe80::1/64")
-	containers, port := card("docker0", "10.2.9.1/24"), card("eth1")
-	containers.Reach = hostnet.ReachInside
-	containers.Bridge = true
-	port.Lower = true
+	lan := card("lan0", "10.2.1.1/24")
 	for name, tt := range map[string]struct {
 		uplink, router, lanRouter string
 		other                     hostnet.Interface
 		want                      string
 	}{
-		"the gateway is the router":                   {"198.51.99.2/24", "198.51.99.1", "", lan, "[] false"},
-		"its LAN has a default route too":             {"198.51.99.2/24", "198.51.99.1", "10.2.1.2", lan, "[lan0] false"},
-		"its LAN is a bridge for virtual machines":    {"198.51.99.2/24", "198.51.99.1", "", containers, "[] false"},
-		"its LAN has no address yet":                  {"198.51.99.2/24", "198.51.99.1", "", bare, "[] false"},
-		"behind the provider's router, with its LANs": {"192.168.0.2/24", "192.168.0.1", "", lan, "[] false"},
-		"in the LAN of the router":                    {"10.2.0.5/24", "10.2.0.1", "", bare, "[eth0] false"},
-		"in the LAN of the router, and a second LAN":  {"10.2.0.5/24", "10.2.0.1", "", lan, "[eth0] false"},
-		"in a transit network, with a spare card":     {"172.16.0.2/30", "172.16.0.1", "", bare, "[eth0] true"},
-		"in a transit network, with containers":       {"172.16.0.2/30", "172.16.0.1", "", containers, "[eth0] true"},
-		"in a public DMZ, with a bond":                {"198.51.99.2/24", "198.51.99.1", "", port, "[eth0] true"},
+		"the gateway is the router":                  {"198.51.99.2/24", "198.51.99.1", "", lan, "[]"},
+		"its LAN has a default route too":            {"198.51.99.2/24", "198.51.99.1", "10.2.1.2", lan, "[lan0]"},
+		"a server without a LAN":                     {"198.51.99.2/24", "198.51.99.1", "", card("lo"), "[]"},
+		"in a transit network that is not granted":   {"172.16.0.2/30", "172.16.0.1", "", card("lo"), "[]"},
+		"in the LAN of the router, and a second LAN": {"10.2.0.5/24", "10.2.0.1", "", lan, "[eth0]"},
+		"in the LAN of a link-local router":          {"fd02::5/64", "fe80::1", "", lan, "[eth0]"},
+		"at a provider with a link-local router":     {"2001:db8::5/64", "fe80::1", "", lan, "[]"},
 	} {
 		routes := []hostnet.HostRoute{{Prefix: everywhere[0], Interface: "eth0", NextHop: netip.MustParseAddr(tt.router)}}
 		facts := hostnet.Facts{Interfaces: []hostnet.Interface{tt.other, card("eth0", tt.uplink)}, Routes: hostnet.NewRouteTable(routes...)}
 		if tt.lanRouter != "" {
 			facts.PolicyRoutes = []hostnet.HostRoute{{Prefix: everywhere[0], Interface: "lan0", NextHop: netip.MustParseAddr(tt.lanRouter)}}
 		}
-		if got := fmt.Sprint(uplinksIntoSite(facts, prefixes("10.2.0.0/16"), prefixes("10.2.0.0/16"))); got != tt.want {
+		if got := fmt.Sprint(uplinksIntoSite(facts, prefixes("10.2.0.0/16", "fd02::/48", "2001:db8::/48"))); got != tt.want {
 			t.Errorf("%s: got %s, want %s", name, got, tt.want)
 		}
 	}
@@ -65,9 +57,9 @@ func TestInterfaceWithoutARouteForTheMeshCountsAsAnUplink(t *testing.T) {
 		routes = append(routes, hostnet.HostRoute{Prefix: netip.MustParsePrefix(p), Interface: link})
 	}
 	facts.Routes = hostnet.NewRouteTable(routes...)
-	got := innerLinks(facts, fw.Egress{Uplinks: []string{"wan0"}, Mesh: prefixes("10.3.0.0/16"), Own: prefixes("10.2.0.0/16")})
-	if want := []string{"lan0", "mpls0", "vmbr1", "cal*", "lo"}; !slices.Equal(got, want) {
-		t.Errorf("the inner interfaces are %q, want %q", got, want)
+	got, bridges := innerLinks(facts, fw.Egress{Uplinks: []string{"wan0"}, Mesh: prefixes("10.3.0.0/16"), Own: prefixes("10.2.0.0/16")})
+	if want := []string{"lan0", "mpls0", "cal*", "lo"}; !slices.Equal(got, want) || !slices.Equal(bridges, []string{"vmbr1"}) {
+		t.Errorf("the inner interfaces are %q, want %q; the bridges are %q", got, want, bridges)
 	}
 }
 
@@ -105,24 +97,26 @@ func TestLastingDropsAreAWarningBesideOtherTraffic(t *testing.T) {
 	}
 }
 
-func TestRouteThatAnUplinkHasPushedNamesNoPrefix(t *testing.T) {
+func TestRouteOnAnUplinkPermitsOnlyItsOwnNetworkAndTheSite(t *testing.T) {
 	const static, ra, dhcp, bgp = 4, 9, 16, 186
 	for name, tt := range map[string]struct {
 		prefix, via string
 		protocol    int
 		named       bool
 	}{
-		"a static route":                     {"10.3.0.0/25", "192.168.0.1", static, true},
-		"a route of a routing daemon":        {"10.3.0.0/25", "192.168.0.1", bgp, true},
-		"a longer prefix by DHCP":            {"10.3.0.0/25", "192.168.0.1", dhcp, false},
-		"the same prefix by DHCP":            {"10.3.0.0/16", "192.168.0.1", dhcp, false},
-		"an on-link route by DHCP":           {"10.3.0.0/25", "", dhcp, false},
-		"a prefix of this site by DHCP":      {"10.2.0.0/25", "192.168.0.1", dhcp, false},
-		"a summary for this site by DHCP":    {"10.0.0.0/8", "192.168.0.1", dhcp, false},
-		"a route of a router advertisement":  {"fd03:0:0:1::/64", "fe80::1", ra, false},
-		"the subnet of a DHCP lease":         {"10.3.9.0/24", "", dhcp, true},
-		"the on-link prefix of DHCPv6":       {"fd03:0:0:9::/64", "", ra, true},
-		"the host route to a default router": {"10.3.8.1/32", "", dhcp, true},
+		"a static route":                      {"10.3.0.0/25", "192.168.0.1", static, false},
+		"a router of the site, for this site": {"10.2.0.0/25", "10.2.9.1", dhcp, true},
+		"a router of the site, for another":   {"10.3.0.0/25", "10.2.9.1", static, false},
+		"a route of a routing daemon":         {"10.3.0.0/25", "192.168.0.1", bgp, false},
+		"a longer prefix by DHCP":             {"10.3.0.0/25", "192.168.0.1", dhcp, false},
+		"the same prefix by DHCP":             {"10.3.0.0/16", "192.168.0.1", dhcp, false},
+		"an on-link route by DHCP":            {"10.3.0.0/25", "", dhcp, false},
+		"a prefix of this site by DHCP":       {"10.2.0.0/25", "192.168.0.1", dhcp, false},
+		"a summary for this site by DHCP":     {"10.0.0.0/8", "192.168.0.1", dhcp, false},
+		"a route of a router advertisement":   {"fd03:0:0:1::/64", "fe80::1", ra, false},
+		"the subnet of a DHCP lease":          {"10.3.9.0/24", "", dhcp, true},
+		"the on-link prefix of DHCPv6":        {"fd03:0:0:9::/64", "", ra, true},
+		"the host route to a default router":  {"10.3.8.1/32", "", dhcp, true},
 	} {
 		via, _ := netip.ParseAddr(tt.via)
 		route := hostnet.HostRoute{Prefix: netip.MustParsePrefix(tt.prefix), Interface: "wan0", NextHop: via, Protocol: tt.protocol}
@@ -132,18 +126,18 @@ func TestRouteThatAnUplinkHasPushedNamesNoPrefix(t *testing.T) {
 			Routes:     hostnet.NewRouteTable(byDefault, route),
 		}
 		e := fw.Egress{Uplinks: []string{"wan0"}, Mesh: prefixes("10.3.0.0/16", "fd03::/48"), Own: prefixes("10.2.0.0/16")}
-		if got := permittedOnUplinks(facts, e); (len(got) > 0) != tt.named {
+		if got := permittedOnUplinks(facts, e, e.Own, nil); (len(got) > 0) != tt.named {
 			t.Errorf("%s: the named routes are %v", name, got)
 		}
-		e.OnUplink = permittedOnUplinks(facts, e)
-		dropsForOtherSite := !tt.named && cidr.CoveredBy(route.Prefix, e.Mesh)
-		if got := pushedWarnings(facts, e, State{}); (len(got) > 0) != dropsForOtherSite {
-			t.Errorf("%s: the gateway warns of %v", name, got)
+		last := LastRelease{Remote: e.Mesh, Announced: e.Own, Granted: e.Own}
+		stops := !tt.named && (tt.protocol == static || tt.protocol == bgp)
+		if got := last.Unencrypted(facts); slices.Equal(got, prefixes(tt.prefix)) != stops || !stops && len(got) > 0 {
+			t.Errorf("%s: an upgrade needs the entries %v", name, got)
 		}
 	}
 }
 
-func TestPrivateNetworksOnAnUplinkAreConnectedOrRoutedByTheOperator(t *testing.T) {
+func TestPrivateNetworksOnAnUplinkAreOnlyTheConnectedOnes(t *testing.T) {
 	route := func(prefix, link string, protocol int) hostnet.HostRoute {
 		router := netip.MustParseAddr("192.168.0.1")
 		return hostnet.HostRoute{Prefix: netip.MustParsePrefix(prefix), Interface: link, NextHop: router, Protocol: protocol}
@@ -155,7 +149,20 @@ func TestPrivateNetworksOnAnUplinkAreConnectedOrRoutedByTheOperator(t *testing.T
 			route("172.21.0.0/24", "wan0", static), route("172.22.0.0/24", "wan0", dhcp), route("172.23.0.0/24", "lan0", static)),
 	}
 	e := fw.Egress{Uplinks: []string{"wan0"}, Mesh: prefixes("10.3.0.0/16"), Own: prefixes("10.2.0.0/16")}
-	if got := fmt.Sprint(routedPrivate(facts, e)); got != "[{wan0 172.21.0.0/24} {wan0 192.168.0.0/24}]" {
+	if got := fmt.Sprint(routedPrivate(facts, e, e.Own)); got != "[{wan0 192.168.0.0/24}]" {
 		t.Errorf("the private networks on the uplink are %s", got)
+	}
+}
+
+func TestUpgradeNamesWhatAnAssumedRouterHasReceived(t *testing.T) {
+	facts := hostnet.Facts{
+		Interfaces: []hostnet.Interface{card("eth0", "172.16.0.2/30"), card("lo", "10.9.0.1/32")},
+		Routes:     hostnet.NewRouteTable(hostnet.HostRoute{Prefix: everywhere[0], Interface: "eth0"}),
+	}
+	own := prefixes("10.2.0.0/16", "10.9.0.1/32")
+	for assumes, want := range map[bool][]netip.Prefix{true: own[:1], false: nil} {
+		if got := (LastRelease{Announced: own, Granted: own, AssumesRouter: assumes}).Unencrypted(facts); !slices.Equal(got, want) {
+			t.Errorf("with the assumption %v: got %v, want %v", assumes, got, want)
+		}
 	}
 }

@@ -24,7 +24,7 @@ import (
 func (h *kernel) exitRules(want State, onHost hostnet.Facts) (exit fw.Exit, client fw.ExitClient) {
 	client.Enabled = len(want.Site.ExitNodes) > 0
 	usesOrOffersExit := client.Enabled || want.Site.Self.Exit != 0
-	if h.fw.table == nil || !usesOrOffersExit {
+	if !usesOrOffersExit {
 		return exit, client
 	}
 	// enableForwarding changes nothing on the host. It only fills lans.Forward with the LAN interfaces.
@@ -207,8 +207,5 @@ func (h *kernel) sourceSpecificRouting(want State, onHost hostnet.Facts) (e host
 }
 
 func (h *kernel) ForwardsPort(flow policy.Flow) (bool, error) {
-	if h.fw.table == nil {
-		return false, nil
-	}
 	return h.fw.table.ForwardsPort(flow)
 }

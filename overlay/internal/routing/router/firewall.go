@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
-	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
+	"github.com/planetmesh/planetmesh/internal/diagnostics/inputerr"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/fw"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
@@ -20,12 +20,11 @@ import (
 // firewall maintains the mesh's nftables table and warns of foreign rules that block the mesh. Other programs may change or
 // flush the ruleset at any time, so run watches the ruleset and restores the table.
 //
-// A failure to install the table causes warnings, and does not stop the gateway. A missing kernel feature shows only with
-// the first rule that needs it, and contention with another program is transient.
+// A gateway does not start without its rules. A later failure causes warnings, and the last rules stay in force.
 type firewall struct {
 	link   string
 	report *telemetry.Reporter
-	table  *fw.Firewall // nil: nftables is left alone
+	table  *fw.Firewall
 
 	repair, diagnose loop.Trigger // repair makes run restore the table; diagnose makes run repeat the checks of the host
 	changed          func()       // called when the result of unenforced changes between nil and an error
@@ -48,29 +47,26 @@ const (
 	rulesShare = 20
 )
 
-// openFirewall opens the nftables table, unless cfg.KeepHost forbids that or the kernel lacks nftables. The last run's rule
-// for uplinks stays until apply replaces the table. With cfg.Adopt, the whole table of the last run stays until then.
-func openFirewall(cfg Config) (*firewall, error) {
+// openFirewall opens the nftables table. The last run's rule for uplinks stays until apply replaces the table.
+// With cfg.Adopt, the whole table of the last run stays until then.
+func openFirewall(cfg Config) (_ *firewall, err error) {
 	f := &firewall{link: cfg.Interface, report: cfg.Report, repair: loop.NewTrigger(), diagnose: loop.NewTrigger()}
 	f.changed = cfg.Listener.AnnouncementChanged
 	if err := fw.RemoveTraces(f.link); err != nil {
 		f.report.Log.Debug("cannot remove the traces of the last run", "err", err)
 	}
-	if cfg.KeepHost {
-		return f, nil
-	}
-	table, err := fw.Open(fw.Config{
+	f.table, err = fw.Open(fw.Config{
 		Link: f.link, Keep: cfg.Adopt, Port: cfg.Port.LocalPort(), Files: cfg.Files, LogDrops: true, Logger: f.report.Log,
 	})
-	switch {
-	case errors.Is(err, errors.ErrUnsupported):
-		f.warn(err)
-	case err != nil:
-		return nil, err
-	default:
-		f.table = table
+	return f, err
+}
+
+// CheckFirewall returns an error if this host cannot run a gateway with a TUN device, because it lacks nftables.
+func CheckFirewall(link string) error {
+	if err := fw.Supported(link); err != nil {
+		return inputerr.NFTables.Errorf("device tun: %w", err)
 	}
-	return f, nil
+	return nil
 }
 
 // apply installs the table. run keeps it intact.
@@ -80,11 +76,7 @@ func (f *firewall) apply(want fw.Desired) {
 	f.networks = want.Networks
 	f.warnMu.Unlock()
 	f.denies.Store(want.Policy.Denies())
-	if f.table != nil {
-		f.warn(f.table.Apply(want))
-	} else {
-		f.warnUnenforced(errNoTable)
-	}
+	f.warn(f.table.Apply(want))
 	f.diagnose.Fire()
 }
 
@@ -106,9 +98,6 @@ func (f *firewall) applyKeepingAttached(want fw.Desired) {
 
 // redirectDNS implements Host.RedirectDNS. A failure to install the new rules is no error here, because run retries.
 func (f *firewall) redirectDNS(listeners []netip.AddrPort) error {
-	if f.table == nil {
-		return errNoRedirection
-	}
 	err := f.table.RedirectDNS(listeners)
 	if err == nil && f.table.Repair() != nil {
 		f.repair.Fire() // run warns and retries
@@ -129,44 +118,22 @@ func (f *firewall) warnUnannounced() {
 	f.report.Set(check.UnannouncedSource, append(blocked, dropped...)...)
 }
 
-var errNoTable = errors.New("it needs nftables, without keepHost")
-
 // unenforced says why the ACL has no effect on some packets, or returns nil.
 func (f *firewall) unenforced() error {
-	if f.table == nil {
-		return errNoTable
-	}
 	if err := f.failure.Load(); err != nil {
 		return *err
 	}
 	return nil
 }
 
-// offloading returns the foreign chain whose flowtable may bypass the ACL, or nil.
-func (f *firewall) offloading() *fw.Offloading {
-	if f.table == nil {
-		return nil
-	}
-	return f.table.Offloading()
-}
-
 // warnUnenforced updates the warnings about an ACL without effect, and stores the result of unenforced. err is the reason why
-// the rules are not in the kernel, or nil. A flowtable that bypasses the ACL counts as such a reason too.
+// the rules are not in the kernel, or nil.
 func (f *firewall) warnUnenforced(err error) {
 	if f.denies.Load() {
 		f.report.WarnIf(check.FirewallPolicy, "the policy of this organisation is NOT enforced here", err)
 	} else {
 		f.report.Set(check.FirewallPolicy)
 	}
-	var offloaded []finding.Finding
-	if o := f.offloading(); o != nil {
-		offloaded = append(offloaded, finding.Finding{
-			Cause: o.Cause() + "; offloaded packets bypass the ACL, so a deny rule does not stop them",
-			Fix:   o.Fix(),
-		})
-		err = cmp.Or(err, errors.New(offloaded[0].Cause))
-	}
-	f.report.Set(check.FlowOffload, offloaded...)
 	var failure *error
 	if err != nil {
 		failure = &err
@@ -177,31 +144,24 @@ func (f *firewall) warnUnenforced(err error) {
 	}
 }
 
-// warn takes the result of installing or repairing the table, and sets or clears three warnings: the ACL is not enforced,
-// a flush of the ruleset would suspend the ACL, and the other rules of the table are missing.
+// warn takes the result of installing or repairing the main table, and updates the warnings about both tables.
 // It returns the pause until a retry, or 0 if no retry is needed.
 func (f *firewall) warn(err error) time.Duration {
-	unenforced := err
-	var unprotected error // why a flush of the ruleset by another process would suspend the ACL
-	if f.table != nil {
-		unprotected = f.table.Unprotected()
-		f.warnUnannounced()
-	}
-	contested, isContested := errors.AsType[*fw.ContestedError](err)
-	if isContested && unprotected == nil { // another process keeps changing the main table, but cannot suspend the ACL
-		unenforced = nil
+	f.warnUnannounced()
+	unprotected := f.table.Unprotected()
+	var unenforced error
+	if err != nil && unprotected != nil { // either table is enough for the ACL
+		unenforced = errors.Join(err, unprotected)
 	}
 	f.warnUnenforced(unenforced)
-	f.report.WarnIf(check.FirewallFlush, "a firewall reload (nft flush ruleset) would let denied connections in; "+
-		"stop meshd before one, or reload without a flush", unprotected)
+	f.report.Scope("flush").WarnIf(check.Firewall, "a flush of the ruleset would suspend the rules of this gateway", unprotected)
 	f.report.WarnIf(check.Firewall, "tcp segments are not clamped, so hosts with broken path mtu discovery may stall, "+
-		"and other sites can reach networks that this gateway does not announce", err)
-	retryMayProtect := unprotected != nil && !errors.Is(unprotected, errors.ErrUnsupported)
-	if err == nil && !retryMayProtect {
-		return 0
-	}
-	if isContested {
+		"and addresses are not translated", err)
+	if contested, ok := errors.AsType[*fw.ContestedError](err); ok {
 		return contested.Wait
+	}
+	if err == nil && unprotected == nil {
+		return 0
 	}
 	return rulesRetry
 }
@@ -220,9 +180,6 @@ func (f *firewall) run(ctx context.Context, check func()) {
 		}
 	})
 	wg.Go(func() { f.runChecks(ctx, check) })
-	if f.table == nil {
-		return
-	}
 	wg.Go(func() {
 		if err := f.table.WatchDrops(ctx, f.warnUnannounced); err != nil && ctx.Err() == nil {
 			f.report.Log.Warn("dropped sources are no longer reported", "err", err)
@@ -270,28 +227,10 @@ func waitForRules(ctx context.Context, changed loop.Trigger, pause, retry time.D
 	return true
 }
 
-// generation counts how often the table was installed. It is 0 without a table.
-func (f *firewall) generation() uint64 {
-	if f.table == nil {
-		return 0
-	}
-	return f.table.Generation()
-}
-
 // close deletes the table. With keepEgress, the rules that keep the packets of the mesh off the uplinks stay for the next run.
 func (f *firewall) close(keepEgress bool) error {
-	if f.table == nil {
-		return nil
-	}
 	if keepEgress {
 		return f.table.CloseForRestart()
 	}
 	return f.table.Close()
-}
-
-func (f *firewall) detach() error {
-	if f.table == nil {
-		return nil
-	}
-	return f.table.Detach()
 }

@@ -19,7 +19,7 @@ import (
 // ErrUnsupported is overlay.ErrUnsupported.
 var ErrUnsupported = fmt.Errorf("not supported here: %w", errors.ErrUnsupported)
 
-var errNoRedirection = fmt.Errorf("redirection needs device tun and nftables, without keepHost: %w", ErrUnsupported)
+var errNoRedirection = fmt.Errorf("redirection needs device tun: %w", ErrUnsupported)
 
 // Host is the network configuration of the machine. With a TUN device, Host configures the kernel (kernel.go). With any other
 // device, the mesh changes nothing on the machine (unmanaged.go).
@@ -89,9 +89,9 @@ type Host interface {
 	AnswerForwarding(context.Context, peerapi.ForwardingQuery) *[2]Forwarding
 	// Run reports changes of addresses and routes and repairs the nftables table, until ctx ends.
 	Run(ctx context.Context) error
-	// Close restores the host. With restart, the unreachable routes, the rule for uplinks and the kill switch stay,
-	// so that nothing leaks until the next run.
-	Close(restart bool) error
+	// Close restores the host. With keepProtection, the unreachable routes, the rule for uplinks and the kill switch stay,
+	// so that nothing leaks until the next run or Cleanup.
+	Close(keepProtection bool) error
 	// Detach is Close for a takeover: it restores only the attached interfaces, which end with this process.
 	Detach() error
 }
@@ -145,16 +145,17 @@ type Config struct {
 	LANs     *LANs
 	Listener Listener
 
-	TUN        bool                // the device is a network interface of the host
-	Interface  string              // its name
-	Dir        string              // the state directory, for the journals; empty if the store is not a directory
-	KeepHost   bool                // leave sysctls and nftables alone
-	Map        meshtypes.PrefixMap // translated where its mesh side is announced
-	Distance   uint8               // hostnet.Config.Distance
-	Adopt      bool                // Datapath.Adopted: the configuration of the last run stays until Apply replaces it
-	Files      *fdset.Set          // keeps the ACL's table across a takeover; may be nil
-	Virtual    bool                // the program supplies the socket, so the host's addresses do not apply
-	LocalAddrs func() []netip.Addr // replaces the host's addresses; may be nil
+	TUN         bool                // the device is a network interface of the host
+	Interface   string              // its name
+	Dir         string              // the state directory, for the journals; empty if the store is not a directory
+	KeepHost    bool                // leave sysctls alone
+	Unencrypted []netip.Prefix      // the destinations whose packets may leave through an uplink unencrypted
+	Map         meshtypes.PrefixMap // translated where its mesh side is announced
+	Distance    uint8               // hostnet.Config.Distance
+	Adopt       bool                // Datapath.Adopted: the configuration of the last run stays until Apply replaces it
+	Files       *fdset.Set          // keeps the ACL's table across a takeover; may be nil
+	Virtual     bool                // the program supplies the socket, so the host's addresses do not apply
+	LocalAddrs  func() []netip.Addr // replaces the host's addresses; may be nil
 }
 
 // Open returns the Host for the device of cfg.

@@ -12,7 +12,6 @@ import (
 func TestImpossibleDatapathIsRefused(t *testing.T) {
 	for want, cfg := range map[string]DatapathConfig{
 		"want device tun":    {Device: "netstack", Want: meshtypes.DatapathKernel},
-		"keepHost":           {Device: "tun", Want: meshtypes.DatapathKernel, KeepHost: true, Interface: "pm-none"},
 		"network of its own": {Device: "tun", Want: meshtypes.DatapathKernel, Virtual: true, Interface: "pm-none"},
 	} {
 		if _, err := ChooseDatapath(cfg); err == nil || !strings.Contains(err.Error(), want) {
@@ -22,8 +21,8 @@ func TestImpossibleDatapathIsRefused(t *testing.T) {
 }
 
 func TestAutomaticDatapathSaysWhyItIsUserspace(t *testing.T) {
-	d, err := ChooseDatapath(DatapathConfig{Device: "tun", Want: "auto", KeepHost: true, Interface: "pm-none", Owner: "gateway"})
-	if err != nil || d.Kind != meshtypes.DatapathUserspace || !strings.Contains(d.Why, "keepHost") {
+	d, err := ChooseDatapath(DatapathConfig{Device: "tun", Want: "auto", Shaping: true, Interface: "pm-none", Owner: "gateway"})
+	if err != nil || d.Kind != meshtypes.DatapathUserspace || !strings.Contains(d.Why, "cannot shape") {
 		t.Errorf("got %v, %v", d, err)
 	}
 }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
+	"github.com/planetmesh/planetmesh/internal/diagnostics/inputerr"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
@@ -42,6 +43,7 @@ type kernel struct {
 	forwarding atomic.Pointer[[2]Forwarding] // the recent traffic of IPv4 and IPv6; nil unless the traffic is watched
 	testing    sync.Mutex                    // held while test packets are sent and counted
 	misrouted  misroutedLANs
+	denied     deniedFlows
 	totals     totalsCache
 
 	mu     sync.Mutex        // guards all below
@@ -59,6 +61,9 @@ func openKernel(cfg Config) (Host, error) {
 	if cfg.Dir == "" {
 		return nil, errNoDir
 	}
+	if err := CheckFirewall(cfg.Interface); err != nil {
+		return nil, err
+	}
 	dir := filepath.Clean(cfg.Dir)
 	log := cfg.Report.Log
 	host, err := hostnet.Open(hostnet.Config{
@@ -66,6 +71,7 @@ func openKernel(cfg Config) (Host, error) {
 		Journal:      filepath.Join(dir, hostJournal),
 		Keep:         cfg.Adopt,
 		Distance:     cfg.Distance,
+		Unencrypted:  cfg.Unencrypted,
 		AllowBadDisk: true,
 		Logger:       log,
 	})
@@ -75,19 +81,20 @@ func openKernel(cfg Config) (Host, error) {
 	stale := newStaleFlows(dir, log)
 	h := &kernel{
 		cfg: cfg, net: host, attached: attachments{dir: dir, log: log, mesh: host, hosts: make(map[string]*hostnet.Host)},
-		leaks: leakGuard{guard: host.Guard(), link: cfg.Interface, keepHost: cfg.KeepHost, stale: stale}, stale: stale,
+		leaks: leakGuard{guard: host.Guard(), link: cfg.Interface, stale: stale}, stale: stale,
 	}
 	if err := h.attached.cleanUp(); err != nil {
 		return nil, errors.Join(err, host.Close())
 	}
-	if err := thisRun(cfg.Interface, cfg.KeepHost).save(dir); err != nil { // a full disk does not stop the gateway
+	if err := thisRun(cfg.Interface).save(dir); err != nil { // a full disk does not stop the gateway
 		log.Warn("name of the interface is not stored; after a crash, run meshd cleanup before you change it", "err", err)
 	}
 	if h.fw, err = openFirewall(cfg); err != nil {
 		return nil, errors.Join(err, host.Close())
 	}
-	if err := h.refresh(); err != nil {
-		return nil, errors.Join(err, h.Close(false))
+	h.leaks.inherited, err = h.leaks.guard.Prefixes()
+	if err := errors.Join(err, h.refresh()); err != nil {
+		return nil, errors.Join(err, h.Close(true))
 	}
 	return h, nil
 }
@@ -97,6 +104,7 @@ func (h *kernel) Refresh(granted []netip.Prefix) error {
 		granted = append(slices.Clip(granted), e.LAN)
 	}
 	h.net.SetScope(granted)
+	h.leaks.forgetInherited(granted)
 	return h.refresh()
 }
 
@@ -194,6 +202,7 @@ func (h *kernel) SetBypass(ctx context.Context, facts hostnet.Facts, endpoints [
 }
 
 func (h *kernel) Apply(ctx context.Context, want State) error {
+	want = h.withInherited(want)
 	h.mu.Lock()
 	h.wanted = want.Site.Attachments
 	h.mu.Unlock()
@@ -206,6 +215,7 @@ func (h *kernel) Apply(ctx context.Context, want State) error {
 	}
 	err := h.apply(ctx, want)
 	h.followParents(want) // apply installs the ACL even if it returns an error
+	h.stopDenied()
 	return err
 }
 
@@ -232,9 +242,10 @@ func (h *kernel) apply(ctx context.Context, want State) error {
 	onHost := h.Facts()
 	mapped := h.mapped(want)
 	rules := h.firewallRules(want, onHost)
-	h.cfg.Report.Scope("kill-switch").WarnIf(check.Firewall, "the kill switch for the next boot is not up to date",
-		storeKillSwitch(h.cfg.Dir, h.cfg.Interface, rules.KillSwitch))
 	h.fw.apply(rules) // the rules come first, because the device has its peers, and forwards as soon as it is up and routed
+	if err := h.fw.table.Unprotected(); err != nil && h.applied.Load() == nil {
+		return inputerr.NFTables.Errorf("a gateway does not forward without its rules: %w", err)
+	}
 	inMesh := withMapped(onHost, mapped)
 	inSite := routeSite(want, onHost)
 	h.warnIfIPv6Off(inMesh.IPv6)
@@ -305,8 +316,11 @@ func (h *kernel) apply(ctx context.Context, want State) error {
 	// After a takeover, packets wait for the first Apply. That Apply therefore leaves the slow reading of conntrack to check.
 	isFirstAfterTakeover := h.cfg.Adopt && h.applied.Load() == nil
 	if !isFirstAfterTakeover {
-		h.stale.revise(h.fw.generation())
+		h.stale.revise(h.fw.table.Generation())
 	}
+	h.cfg.Report.Scope("boot").WarnIf(check.Firewall, "the protection for the next boot is not up to date", errors.Join(
+		storeKillSwitch(h.cfg.Dir, h.cfg.Interface, rules.KillSwitch),
+		storeProtection(h.cfg.Dir, protection{Interface: h.cfg.Interface, Unreachable: h.leaks.routes, Egress: rules.Egress})))
 	h.applied.Store(&want)
 	h.fw.diagnose.Fire()
 	return errors.Join(errs...)
@@ -374,28 +388,28 @@ func (h *kernel) Run(ctx context.Context) error {
 	defer stop()
 	wg.Go(func() { h.fw.run(ctx, h.check) })
 	wg.Go(func() { h.watchLANs(ctx) })
-	if h.fw.table != nil {
-		wg.Go(func() { h.watchMisrouted(ctx) })
-		wg.Go(func() { h.watchUntracked(ctx) })
-		wg.Go(func() { h.watchLeaks(ctx) })
-		wg.Go(func() { h.watchTransit(ctx) })
-		wg.Go(func() { h.watchExit(ctx) })
-		wg.Go(func() { h.watchNATUsage(ctx) })
-	}
+	wg.Go(func() { h.watchMisrouted(ctx) })
+	wg.Go(func() { h.watchUntracked(ctx) })
+	wg.Go(func() { h.watchLeaks(ctx) })
+	wg.Go(func() { h.watchTransit(ctx) })
+	wg.Go(func() { h.watchExit(ctx) })
+	wg.Go(func() { h.watchNATUsage(ctx) })
 	return h.net.Watch(ctx, h.cfg.Listener.HostChanged)
 }
 
-func (h *kernel) Close(restart bool) error {
-	staysProtected := h.leaks.stays(restart)
-	err := errors.Join(h.fw.close(staysProtected), h.attached.close(), h.leaks.close(h.net, restart), h.net.Close())
-	if err != nil || staysProtected {
+func (h *kernel) Close(keepProtection bool) error {
+	err := errors.Join(h.fw.close(keepProtection), h.attached.close())
+	if keepProtection {
+		return errors.Join(err, h.net.Close())
+	}
+	if err := errors.Join(err, h.leaks.remove(h.net), h.net.Close()); err != nil {
 		return err
 	}
-	return removeLastRun(h.cfg.Dir)
+	return removeStoredProtection(h.cfg.Dir)
 }
 
 func (h *kernel) Detach() error {
-	err := errors.Join(h.fw.detach(), h.attached.close())
+	err := errors.Join(h.fw.table.Detach(), h.attached.close())
 	h.net.Detach()
 	return err
 }

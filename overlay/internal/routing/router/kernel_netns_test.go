@@ -105,6 +105,27 @@ func TestPrepareAddsUnreachableRoutesAndKeepsTheOthers(t *testing.T) {
 	})
 }
 
+func TestRestoredGatewayKeepsTheUnreachableRouteOfAnUnknownGrant(t *testing.T) {
+	inNamespace(t, Config{}, func(cfg Config, want State) error {
+		if err := hostnet.NewGuard("pm0", cfg.Report.Log).Add(prefixes("10.2.0.0/24", "10.3.0.0/24")); err != nil {
+			return err
+		}
+		h, err := Open(cfg)
+		if err != nil {
+			return err
+		}
+		err = errors.Join(h.Refresh(prefixes("10.3.0.0/16")), h.Apply(t.Context(), want))
+		if followsDefaultRoute("10.2.0.5") || !followsDefaultRoute("10.3.0.5") {
+			t.Error("want an unreachable route only for the prefix without a known grant")
+		}
+		h.(*kernel).leaks.metPeer = time.Now().Add(-2 * catchUpTime)
+		if err = errors.Join(err, h.Apply(t.Context(), want)); !followsDefaultRoute("10.2.0.5") {
+			t.Error("the route has stayed after the peers have sent their records")
+		}
+		return errors.Join(err, h.Close(false))
+	})
+}
+
 // otherPort is the Port of a gateway whose port has changed.
 type otherPort struct{ alone }
 
@@ -115,7 +136,7 @@ func TestRuleForUplinksLastsAsLongAsTheUnreachableRoutes(t *testing.T) {
 	restart := func(h Host) error { return h.Close(true) }
 	crash := Host.Detach // also leaves the whole table in the kernel
 	for name, end := range map[string]func(Host) error{"restart": restart, "crash": crash} {
-		for _, removal := range []string{"stop", "cleanup", "keepHost", "another interface"} {
+		for _, removal := range []string{"stop", "cleanup", "no interface", "another interface"} {
 			inNamespace(t, Config{}, func(cfg Config, want State) error {
 				h, err := Open(cfg)
 				if err != nil {
@@ -137,6 +158,9 @@ func TestRuleForUplinksLastsAsLongAsTheUnreachableRoutes(t *testing.T) {
 				want.Filter = policy.Filter{Rules: []policy.Rule{{}}}
 				must(h.Apply(t.Context(), want))
 				check("while the gateway runs", 5000, false)
+				must(exec.Command("sh", "-ec", "(echo flush ruleset; nft list ruleset) >"+cfg.Dir+"/saved; nft flush ruleset").Run())
+				check("after a flush", 5000, false)
+				must(exec.Command("nft", "-f", cfg.Dir+"/saved").Run())
 				must(end(h))
 				check("between two runs", 5000, false)
 
@@ -150,7 +174,7 @@ func TestRuleForUplinksLastsAsLongAsTheUnreachableRoutes(t *testing.T) {
 				if rules, _ := exec.Command("nft", "list", "table", "inet", "planetmesh-pm0").Output(); strings.Contains(string(rules), "judged") {
 					t.Errorf("%s: the ACL of the last run has stayed", name)
 				}
-				must(failed.Close(false))
+				must(failed.Close(true))
 				check("after a start that has failed", 5000, false)
 
 				next, err := Open(cfg)
@@ -161,16 +185,24 @@ func TestRuleForUplinksLastsAsLongAsTheUnreachableRoutes(t *testing.T) {
 				check("after the first Apply", 5000, false)
 				must(next.Close(removal != "stop"))
 				must(exec.Command("ip", "link", "delete", "pm0").Run())
+				must(exec.Command("sh", "-ec", "nft flush ruleset; ip route flush proto 109").Run())
+				stored, err := RestoreProtection(cfg.Dir, cfg.Report.Log)
+				must(err)
+				if check("at boot", 5000, removal == "stop"); stored == (removal == "stop") {
+					t.Errorf("%s, %s: a protection is stored: %v", name, removal, stored)
+				}
 				cleanup := CleanupConfig{Interface: "pm0", Dir: cfg.Dir, Log: cfg.Report.Log}
 				switch removal {
 				case "cleanup":
 					must(Cleanup(cleanup))
-				case "keepHost":
-					cleanup.KeepHost = true
+				case "no interface":
+					cleanup.Interface = ""
 					must(CleanupLastRun(cleanup))
 				case "another interface":
 					cleanup.Interface = "pm1"
 					must(CleanupLastRun(cleanup))
+					check("before the new interface exists", 5000, false)
+					must(Cleanup(cleanup))
 				}
 				if tables, err := exec.Command("nft", "list", "tables").Output(); err != nil || len(tables) > 0 {
 					t.Errorf("%s, %s: the host has the tables %q, %v", name, removal, tables, err)
@@ -236,6 +268,29 @@ func TestGatewaysOfAPairAgreeOnWhoHasOpenedAUDPFlow(t *testing.T) {
 			return err
 		})
 	}
+}
+
+func TestCopyOfATFTPTransferFollowsItsParent(t *testing.T) {
+	server, client := netip.MustParseAddrPort("10.1.0.1:5000"), netip.MustParseAddrPort("10.2.0.9:40000")
+	request := hostnet.Parent{From: client, To: netip.AddrPortFrom(server.Addr(), 69)}
+	onGateway(t, Config{}, func(h Host, want State) (err error) {
+		want.Announced = prefixes("10.1.0.0/24")
+		want.Routes = prefixes("10.2.0.0/24")
+		table, _ := ConntrackOf(h)
+		for _, denied := range []uint16{69, 70, 69} {
+			want.Filter = policy.At(policy.Member{}, []policy.Rule{{Protocol: policy.UDP, Low: denied, High: denied}}, nil)
+			err = errors.Join(err, h.Apply(t.Context(), want),
+				table.Add([]hostnet.Flow{{From: server, To: client, Parent: request, Timeout: time.Hour}}))
+			if sendErr := exchange(server, client, false); (sendErr != nil) != (denied == 69) {
+				t.Errorf("with port %d denied, a datagram of the transfer: %v", denied, sendErr)
+			}
+		}
+		return errors.Join(err, table.Flows(func(f hostnet.Flow) {
+			if f.Parent != request {
+				t.Errorf("the table has %+v, want only the transfer with its parent", f)
+			}
+		}))
+	})
 }
 
 func TestTunnelAddressStaysLocalWhileOtherTunnelsHaveIt(t *testing.T) {

@@ -1,7 +1,6 @@
 package router
 
 import (
-	"bytes"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -11,18 +10,16 @@ import (
 	"path/filepath"
 	"slices"
 
-	"github.com/planetmesh/planetmesh/internal/system/atomicfile"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/fw"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
 )
 
 // The kill switch is an nftables table at a gateway that uses an exit node. It rejects the internet traffic of the LANs
-// that would take the local uplink. The gateway stores its rules in a file, so that RestoreKillSwitch can install them at
+// that would take the local uplink. The gateway stores its rules in a file, so that RestoreProtection can install them at
 // the next boot, before the gateway runs. A kill switch without senders means that there is no exit node.
 
-// killSwitchFile, in the state directory, exists if the last run had an exit node. Unlike the table in the kernel, the
-// file outlasts a normal stop.
+// killSwitchFile, in the state directory, exists if the last run had an exit node.
 const killSwitchFile = "hostnet.killswitch"
 
 // killSwitchVersion is the format of killSwitchFile. A field that earlier releases may ignore needs no new version.
@@ -69,20 +66,6 @@ func withoutHostRoutes(held []netip.Prefix, own netip.Addr, facts hostnet.Facts)
 	return cidr.Normalize(parts)
 }
 
-// RestoreKillSwitch installs the kill switch of the last run, and reports whether that run had an exit node.
-func RestoreKillSwitch(dir string) (bool, error) {
-	stored, err := readKillSwitch(dir)
-	if err != nil || len(stored.Senders) == 0 {
-		return false, err
-	}
-	if err := fw.SetKillSwitch(stored.Interface, stored.KillSwitch); err != nil {
-		return false, err
-	}
-	// Record the interface, so that a start with another interface finds the table and removes it.
-	const keepHost = false
-	return true, thisRun(stored.Interface, keepHost).save(dir)
-}
-
 // readKillSwitch reads killSwitchFile. It returns the zero value if there is no file.
 func readKillSwitch(dir string) (storedKillSwitch, error) {
 	name := filepath.Join(dir, killSwitchFile)
@@ -125,24 +108,15 @@ func parseKillSwitch(data []byte) (stored storedKillSwitch, _ error) {
 }
 
 // storeKillSwitch writes killSwitchFile if its content differs. For a kill switch without senders, it deletes the file.
-// It then removes the stored kill switch from the kernel too, because a run with KeepHost has no firewall that would do so.
 func storeKillSwitch(dir, link string, s fw.KillSwitch) error {
-	name := filepath.Join(dir, killSwitchFile)
-	have, err := os.ReadFile(name)
 	if len(s.Senders) == 0 {
-		if errors.Is(err, fs.ErrNotExist) {
-			return nil
-		}
-		if err := removeKillSwitch(link); err != nil {
-			return err
-		}
-		return os.Remove(name)
+		return removeFile(dir, killSwitchFile)
 	}
-	want, err := json.Marshal(storedKillSwitch{killSwitchVersion, link, s})
-	if err != nil || bytes.Equal(have, want) {
+	data, err := json.Marshal(storedKillSwitch{killSwitchVersion, link, s})
+	if err != nil {
 		return err
 	}
-	return atomicfile.WriteSole(name, want, 0o600)
+	return updateFile(dir, killSwitchFile, data)
 }
 
 // removeKillSwitch deletes the nftables table of the kill switch. A kernel without nftables is no error.

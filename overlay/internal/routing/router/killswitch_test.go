@@ -119,3 +119,28 @@ func TestOwnOverlayAddressDoesNotSplitTheHeldPrefix(t *testing.T) {
 		t.Errorf("got %v, want %v", got, held)
 	}
 }
+
+func TestProtectionFileOfVersion1OpensWholeAndNeverInPart(t *testing.T) {
+	const v1 = `{"version":1,"interface":"pm0","unreachable":["10.2.0.0/16"],"egress":{"uplinks":["wan0"],"inner":["lan0"],` +
+		`"bridges":["br0"],"into_site":["eth1"],"mesh":["10.3.0.0/16"],"own":["10.1.0.0/24"],"unencrypted":["10.4.0.0/24"],` +
+		`"on_uplink":[{"link":"eth2","prefix":"10.5.0.0/24"}],"routed":[{"link":"wan0","prefix":"10.6.0.0/24"}],` +
+		`"ports":[17946],"addresses":["192.0.2.1/32"]}}`
+	dir := t.TempDir()
+	read := func(text string) (protection, error) {
+		if err := updateFile(dir, protectionFile, []byte(text)); err != nil {
+			t.Fatal(err)
+		}
+		return readProtection(dir)
+	}
+	p, err := read(v1)
+	if again, _ := json.Marshal(p); err != nil || string(again) != v1 {
+		t.Errorf("got %s, %v", again, err)
+	}
+	for _, change := range [][2]string{
+		{"}}", ""}, {`:1,`, `:2,`}, {"pm0", ""}, {"br0", "sixteen-letters0"}, {"eth2", ""}, {"10.3.0.0/16", ""}, {"10.6.0.0/24", ""},
+	} {
+		if _, err := read(strings.Replace(v1, change[0], change[1], 1)); err == nil || !strings.Contains(err.Error(), protectionFile) {
+			t.Errorf("%q: got %v, want an error that names the file", change, err)
+		}
+	}
+}

@@ -4,10 +4,8 @@ import (
 	"bytes"
 	"encoding/json"
 	"errors"
-	"io/fs"
 	"os"
 	"path/filepath"
-	"syscall"
 )
 
 // lastRunFile, in the state directory, exists while the host may have an nftables table or unreachable routes of this
@@ -19,12 +17,11 @@ const lastRunFile = "hostnet.interface"
 type lastRun struct {
 	Boot      string `json:"boot"` // the kernel's boot_id
 	Interface string `json:"interface"`
-	KeepHost  bool   `json:"keep_host"`
 }
 
-func thisRun(link string, keepHost bool) lastRun {
+func thisRun(link string) lastRun {
 	boot, _ := os.ReadFile("/proc/sys/kernel/random/boot_id") // empty at every start if it cannot be read
-	return lastRun{string(bytes.TrimSpace(boot)), link, keepHost}
+	return lastRun{string(bytes.TrimSpace(boot)), link}
 }
 
 // readLastRun reads lastRunFile. It returns the zero value if there is no complete file.
@@ -48,24 +45,18 @@ func (r lastRun) save(dir string) error {
 	return os.WriteFile(filepath.Join(dir, lastRunFile), data, 0o600)
 }
 
-func removeLastRun(dir string) error {
-	err := os.Remove(filepath.Join(dir, lastRunFile))
-	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.EROFS) { // a file that stays costs one needless cleanup
-		return nil
-	}
-	return err
-}
-
-// CleanupLastRun calls Cleanup for the last run, if that run had another Interface or KeepHost than cfg. A start with cfg
-// would not find what that run has left on the host. cfg.Interface is empty for a gateway that has no interface now.
+// CleanupLastRun removes what the last run has left on the host, if that run had another interface. A start with cfg would
+// not find it. The new interface first gets the same protection. cfg.Interface is empty for a gateway without an interface.
 func CleanupLastRun(cfg CleanupConfig) error {
 	last := readLastRun(cfg.Dir)
-	now := thisRun(cfg.Interface, cfg.KeepHost)
+	now := thisRun(cfg.Interface)
 	if last.Interface == "" || last.Boot != now.Boot || last == now { // no last run, a reboot has cleaned up, or nothing differs
 		return nil
 	}
-	cfg.Restart = last.Interface == cfg.Interface // if only KeepHost differs, the unreachable routes stay for this run
 	cfg.Interface = last.Interface
-	cfg.KeepHost = last.KeepHost
-	return Cleanup(cfg)
+	if now.Interface == "" {
+		return Cleanup(cfg)
+	}
+	_, err := restoreAs(cfg.Dir, now.Interface, cfg.Log)
+	return errors.Join(err, cleanUpInterface(cfg))
 }

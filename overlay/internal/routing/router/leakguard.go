@@ -9,18 +9,53 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
 )
 
 // leakGuard maintains the unreachable routes for the prefixes of the mesh. With these routes, a sender gets an error at once.
-// They also keep packets for the mesh off the default route where fw.Egress is missing: with KeepHost, and after a flush of
-// the ruleset. Not safe for concurrent use.
+// They also keep packets for the mesh off the default route where fw.Egress is missing, after a flush of the ruleset
+// while no gateway runs. Not safe for concurrent use.
 type leakGuard struct {
-	guard    *hostnet.Guard // installs the routes
-	link     string         // the overlay interface
-	keepHost bool           // nftables is left alone
-	stale    *staleFlows
-	owned    bool           // this run has installed the unreachable routes; until then, they belong to an earlier run
-	routes   []netip.Prefix // the unreachable routes of the last Apply, ascending
+	guard  *hostnet.Guard // installs the routes
+	link   string         // the overlay interface
+	stale  *staleFlows
+	routes []netip.Prefix // the unreachable routes of the last Apply, ascending
+
+	// inherited are the unreachable routes of an earlier run that no known grant explains. A state directory from a backup
+	// lacks the newest grants, so these routes stay until the peers have had time to send their records.
+	inherited []netip.Prefix
+	metPeer   time.Time // when this run first had a route to a peer
+}
+
+// catchUpTime is how long after the first contact with a peer a gateway has all records.
+const catchUpTime = time.Minute
+
+// forgetInherited leaves the prefixes within the known grants to the present configuration.
+func (l *leakGuard) forgetInherited(granted []netip.Prefix) {
+	l.inherited = slices.DeleteFunc(l.inherited, func(p netip.Prefix) bool { return cidr.CoveredBy(p, granted) })
+}
+
+// withInherited returns want with leakGuard.inherited among its held prefixes.
+func (h *kernel) withInherited(want State) State {
+	l := &h.leaks
+	if l.metPeer.IsZero() && len(want.Routes) > 0 {
+		l.metPeer = time.Now()
+	}
+	if !l.metPeer.IsZero() && time.Since(l.metPeer) > catchUpTime {
+		l.inherited = nil
+	}
+	inherited := slices.Clone(l.inherited)
+	known := want.Held
+	want.Held = func() []netip.Prefix {
+		held := known()
+		for _, p := range inherited {
+			if !slices.Contains(held, p) && h.Facts().NeedsGuard(p) {
+				held = append(held, p)
+			}
+		}
+		return held
+	}
+	return want
 }
 
 // setUnreachable installs unreachable routes for the prefixes of other sites, for local ones whose LAN is lost,
@@ -38,7 +73,6 @@ func (h *kernel) setUnreachable(facts hostnet.Facts, want State, attached []neti
 	for _, e := range h.cfg.Map.Within(want.Site.Self.Granted...) {
 		lost = append(lost, e.Mesh)
 	}
-	h.leaks.owned = true
 	h.leaks.routes = routable(facts, slices.Concat(want.Held(), lost, attached))
 	slices.SortFunc(h.leaks.routes, netip.Prefix.Compare)
 	return h.leaks.guard.Set(h.leaks.routes)
@@ -59,20 +93,9 @@ func routable(facts hostnet.Facts, prefixes []netip.Prefix) []netip.Prefix {
 	return slices.DeleteFunc(prefixes, func(p netip.Prefix) bool { return p.Addr().Is6() && !facts.IPv6 })
 }
 
-// stays reports whether the protection against leaks outlasts this run. The protection of an earlier run stays if this
-// run never installed its own.
-func (l *leakGuard) stays(restart bool) bool { return restart || !l.owned }
-
-// close deletes the unreachable routes, and the policy routing and the kill switch for an exit node.
-// It does nothing if that protection stays for the next run.
-func (l *leakGuard) close(host *hostnet.Host, restart bool) error {
-	if l.stays(restart) {
-		return nil
-	}
+// remove deletes the unreachable routes, and the policy routing and the kill switch for an exit node.
+func (l *leakGuard) remove(host *hostnet.Host) error {
 	err := errors.Join(l.guard.Set(nil), host.SetExit(context.Background(), hostnet.Exit{}))
 	l.stale.leaveExit()
-	if l.keepHost {
-		return err
-	}
 	return errors.Join(err, removeKillSwitch(l.link))
 }

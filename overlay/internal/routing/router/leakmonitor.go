@@ -93,18 +93,20 @@ func (h *kernel) watchLeaks(ctx context.Context) {
 			})
 		} else if time.Since(m.lastRepeatedDrop) < transitMemory {
 			partly = append(partly, finding.Finding{
+				Note: m.dropSamples == 0, // the drops have ended
 				Cause: "this host routes some packets for other sites to an uplink, and meshd drops them there, " +
 					"because they are not encrypted",
-				Fix: "if these packets belong on a private line, add a route for their destination to the routing table of that line",
+				Fix: "remove the route or the routing rule that diverts these packets; " +
+					"if they belong on a private line, list their destination under unencrypted in meshd.yaml",
 			})
 		}
 		if time.Since(m.lastUnrouted) < transitMemory {
 			unrouted = append(unrouted, finding.Finding{
 				Note: true,
 				Cause: "other sites send to announced addresses, or through DNAT to private addresses, " +
-					"for which this host has only a default route, and meshd drops these packets",
+					"that this host routes to an uplink, and meshd drops these packets",
 				Fix: "none is needed if those addresses are unused or down; " +
-					"if they are behind the uplink's router, add a route for their prefix",
+					"if they are behind the uplink's router, list their prefix under unencrypted in meshd.yaml",
 			})
 		}
 		h.cfg.Report.Set(check.LeakBlocked, cutOff...)

@@ -36,7 +36,7 @@ func localNetworks(facts hostnet.Facts, attached []site.Attachment) (found []fw.
 }
 
 func (h *kernel) Admits(addr netip.Addr) bool {
-	return h.fw.table != nil && slices.ContainsFunc(h.Facts().InterfaceFor(cidr.Host(addr)), func(i hostnet.Interface) bool {
+	return slices.ContainsFunc(h.Facts().InterfaceFor(cidr.Host(addr)), func(i hostnet.Interface) bool {
 		return h.fw.table.Admits(i.Name, addr)
 	})
 }

@@ -66,7 +66,7 @@ func (h *kernel) firewallRules(want State, onHost hostnet.Facts) fw.Desired {
 	rules.CountUntracked = true
 	rules.CountSources = len(want.Site.Redundant()) > 0
 	rules.CountTransit = rules.CountSources || h.paired.Load() // at a gateway without a standby, lossMonitor decides
-	if !rules.Source.IsValid() && h.fw.table != nil {
+	if !rules.Source.IsValid() {
 		translateOwnPackets(&rules, onHost, want.Announced)
 	}
 	h.cfg.Report.Set(check.SourceAddress, missingSource(rules.Source, want.Announced)...)

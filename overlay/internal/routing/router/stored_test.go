@@ -18,7 +18,11 @@ func TestStoredHostFilesOfEveryReleaseOpenWhole(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		read := map[string]any{lastRunFile: readLastRun(state), killSwitchFile: killSwitch}
+		stored, err := readProtection(state)
+		if err != nil {
+			t.Fatal(err)
+		}
+		read := map[string]any{protectionFile: stored, lastRunFile: readLastRun(state), killSwitchFile: killSwitch}
 		for _, name := range g.StateFiles(meshdstate.Router) {
 			again, err := json.Marshal(read[name])
 			if err != nil {
@@ -28,6 +32,7 @@ func TestStoredHostFilesOfEveryReleaseOpenWhole(t *testing.T) {
 			if json.Unmarshal(g.Files[meshdstate.StateDir+"/"+name], &then) != nil || json.Unmarshal(again, &now) != nil {
 				t.Fatalf("%s is no JSON object", name)
 			}
+			delete(then, "keep_host") // said whether the run had an nftables table, which every run has now
 			for field, want := range then {
 				if diff := cmp.Diff(want, now[field]); diff != "" {
 					t.Errorf("%s: %s (-stored +read):\n%s", name, field, diff)

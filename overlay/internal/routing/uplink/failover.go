@@ -65,8 +65,6 @@ type Config struct {
 	Prober    Prober
 	Host      router.Host
 	Discovery *discovery.Service
-
-	KeepHost bool // only warn of unreachable peers
 }
 
 // Failover selects the uplink for each peer address. Only Trigger may be called while Run runs.
@@ -147,16 +145,14 @@ func (f *Failover) confirm(ctx context.Context) {
 	}
 }
 
-// check updates the findings about the uplinks. Unless KeepHost is set, it also selects and applies the uplink for every peer.
+// check updates the findings about the uplinks. It also selects and applies the uplink for every peer.
 func (f *Failover) check(now time.Time) {
 	alive := f.cfg.Peers.All()
 	f.warnUnreached(alive, now)
 	facts := f.cfg.Host.Facts()
 	f.cfg.Report.Set(check.BackupUplink, f.history.observe(facts)...)
 	f.cfg.Report.Scope("peers").Set(check.UplinkDown, f.history.faults(facts, f.contacts(alive), facts.Neighbours)...)
-	if !f.cfg.KeepHost {
-		f.selectUplinks(alive, facts, now)
-	}
+	f.selectUplinks(alive, facts, now)
 }
 
 // selectUplinks advances the choice for each peer address to which several uplinks lead, installs the routes, and reports the

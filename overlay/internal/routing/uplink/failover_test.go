@@ -75,15 +75,6 @@ func TestPeerFailsOverToTheBackupUplinkAndBack(t *testing.T) {
 	})
 }
 
-func TestKeepHostPreventsFailover(t *testing.T) {
-	f, l, h := newFailover("wan0", "lte0")
-	f.cfg.KeepHost = true
-	l.SetPath(l.Add(l.CA.Gateway("gw-two", "two").Record()).ID, endpoint, false)
-	if f.check(time.Now()); len(h.override) != 0 {
-		t.Errorf("routes %v", h.override)
-	}
-}
-
 func TestPeerInsideTheMeshWithoutARouteIsAWarning(t *testing.T) {
 	f, l, _ := newFailover()
 	two := l.Add(l.CA.Gateway("gw-two", "two", "192.0.2.0/24").Record())

@@ -1,0 +1,38 @@
+package core
+
+import (
+	"net/netip"
+	"slices"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
+)
+
+// CheckFirewall returns an error that matches errors.ErrUnsupported if the kernel lacks the nftables that DeviceTUN needs.
+func CheckFirewall(link string) error { return router.CheckFirewall(link) }
+
+// UnlistedDestinations takes the status of a gateway of release 0.6.0 that runs on this host. It returns the destinations
+// that the gateway reaches through an uplink unencrypted, and that listed, the next Config.Unencrypted, lacks.
+func UnlistedDestinations(s Status, listed []netip.Prefix) ([]netip.Prefix, error) {
+	facts, err := hostnet.ReadFacts(s.Self.Interface)
+	if err != nil {
+		return nil, err
+	}
+	g := router.LastRelease{
+		Remote:        slices.Clone(s.Pools),
+		Announced:     s.Self.Map.Behind(convert(s.Self.Routes, func(r Route) netip.Prefix { return r.Prefix })),
+		Granted:       s.Self.Map.Behind(s.Self.Granted),
+		AssumesRouter: slices.ContainsFunc(s.Findings, func(f Finding) bool { return f.Check.String() == "beside-router" }),
+		UsesExit:      s.Self.ExitNode != "",
+	}
+	for _, r := range s.Routes {
+		if !cidr.CoveredBy(r.Prefix, s.Self.Granted) {
+			g.Remote = append(g.Remote, r.Prefix)
+		}
+	}
+	for _, u := range s.Unreachable {
+		g.Remote = append(g.Remote, u.Prefix)
+	}
+	return slices.DeleteFunc(g.Unencrypted(facts), func(p netip.Prefix) bool { return cidr.CoveredBy(p, cidr.Normalize(listed)) }), nil
+}
