@@ -33,7 +33,9 @@ func (r *run) allImports(org string) (imports []scenario.Import) {
 			continue
 		}
 		for _, p := range append(s.Ranges(), netip.MustParsePrefix(publicRange)) {
-			imports = append(imports, scenario.Import{Prefix: p, From: s.Org()})
+			if i := (scenario.Import{Prefix: p, From: s.Org()}); !slices.Contains(imports, i) {
+				imports = append(imports, i)
+			}
 		}
 		if s.Domain() != "" {
 			imports = append(imports, scenario.Import{Domain: s.Domain(), From: s.Org()})
