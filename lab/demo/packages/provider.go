@@ -35,8 +35,9 @@ func (d *demo) rebootUnderTraffic(ctx context.Context) error {
 		chain internet { type filter hook prerouting priority raw; ip daddr 198.51.100.1 counter; }
 	}'`
 	gateway := d.world.Host("gw20")
+	provider := d.world.Net().Host("gw40").Spec().Interfaces[0].Addrs[0].Addr()
 	_, countErr := d.sh(ctx, "gw40", count)
-	writeErr := gateway.WriteFile(ctx, unit, fmt.Appendf(nil, routerUnit, d.world.Host("gw40").Addr()), 0o644)
+	writeErr := gateway.WriteFile(ctx, unit, fmt.Appendf(nil, routerUnit, provider), 0o644)
 	_, enableErr := d.sh(ctx, "gw20", "systemctl enable --now router.service")
 	if err := errors.Join(countErr, writeErr, enableErr, d.awaitPing(ctx, "pc20", "pc30")); err != nil {
 		return err

@@ -103,7 +103,7 @@ func checkSameMesh(states []*hostState) error {
 		case first == nil:
 			first = hs
 		case hs.status.Mesh.ID != first.status.Mesh.ID:
-			fix := "on " + hs.host.Name + ", if that mesh is no longer needed: systemctl disable --now meshd; mv " +
+			fix := "on " + hs.host.Name + ", if that mesh is no longer needed: systemctl disable --now meshd; meshd cleanup; mv " +
 				meshState + " " + meshState + ".old"
 			errs = append(errs, cli.Hint(fmt.Errorf("%s is a member of another mesh already: %s (%.10s), and %s is in %s (%.10s)",
 				hs.host.Name, hs.status.Mesh.Name, hs.status.Mesh.ID, first.host.Name, first.status.Mesh.Name, first.status.Mesh.ID), fix))

@@ -83,6 +83,8 @@ func (h *meshHost) Run(ctx context.Context, c host.Command) (host.Output, error)
 		do, args = h.meshd, args[1:]
 	case args[0] == "find": // empty directories, of which there are none
 		return host.Output{}, nil
+	case args[0] == "sh" && len(args) > 3 && args[3] == "kubeinit-cleanup": // this meshd changes no routes
+		return host.Output{}, nil
 	case args[0] == "sh" && len(args) > 3 && args[3] == "kubeinit-look":
 		do = h.look
 	case args[0] == "sh" && len(args) > 3 && args[3] == "kubeinit-found":
@@ -363,7 +365,7 @@ func TestWhatKeepsAHostFromJoiningIsNamed(t *testing.T) {
 		{
 			"member of another mesh", func(c *cloud) { c.ids["b"] = strings.Repeat("77", 32) },
 			"b is a member of another mesh already: lab (7777777777), and a is in lab (5f5f5f5f5f)",
-			"on b, if that mesh is no longer needed: systemctl disable --now meshd; mv /var/lib/meshd /var/lib/meshd.old",
+			"on b, if that mesh is no longer needed: systemctl disable --now meshd; meshd cleanup; mv /var/lib/meshd /var/lib/meshd.old",
 		}, {
 			"address that is taken", func(c *cloud) {
 				c.refuses = "error: prefix 10.77.0.9/32 overlaps 10.77.0.0/24, which site office holds\nhint: renumber the LAN\n"

@@ -105,8 +105,10 @@ func (b *builder) addMember(m *Config, h *inventory.Host) {
 	add("address", action.Unit{Name: addressUnit, Files: []action.File{address}, Enabled: action.Yes, Active: action.Yes})
 	unit := action.File{Path: unitDir + meshunit.Name, Content: []byte(meshunit.Text(meshunit.Program)), Unit: meshunit.Name}
 	add("meshd.service", unit)
-	killSwitch := meshunit.KillSwitchText(meshunit.Program) // meshd.service pulls this unit in
-	add("killswitch.service", action.File{Path: unitDir + meshunit.KillSwitchName, Content: []byte(killSwitch), Unit: meshunit.KillSwitchName})
+	killSwitch := action.File{
+		Path: unitDir + meshunit.KillSwitchName, Content: []byte(meshunit.KillSwitchText(meshunit.Program)), Unit: meshunit.KillSwitchName,
+	}
+	add("killswitch.service", killSwitch)
 	var issuerSteps []string // if the issuer is another member, its meshd must run before this host joins
 	if issuer := b.inv.Host(m.Issuer); h.Name != m.Issuer && isMember(b.inv, issuer) {
 		issuerSteps = []string{fmt.Sprintf("%s/%s/meshd", phase.Mesh, issuer.Name)}
@@ -115,6 +117,8 @@ func (b *builder) addMember(m *Config, h *inventory.Host) {
 	if !m.lent { // the owner of a lent node configures its addresses
 		last = add("meshd.yaml", newAddressConfig(b.inv, h, m.states), last) // after the join, which would try the seeds too
 	}
+	// meshd.service pulls this unit in. The step exists so that a rollback stops the unit.
+	last = add("killswitch", action.Unit{Name: meshunit.KillSwitchName, Files: []action.File{killSwitch}, Active: action.Yes}, last)
 	last = add("meshd", action.Unit{
 		Name: meshunit.Name, Files: []action.File{unit}, Version: program.SHA256, Enabled: action.Yes, Active: action.Yes,
 	}, last)

@@ -105,7 +105,8 @@ func (ck *checker) checkSameMesh() {
 					ck.add(check.MeshForeign, SeverityError, []string{name},
 						fmt.Sprintf("%s is a member of another mesh: %s (%.10s), and %s is in %s (%.10s)",
 							name, m.Name, m.ID, first.Name, want.Name, want.ID),
-						fmt.Sprintf("on %s: systemctl disable --now meshd; mv /var/lib/meshd /var/lib/meshd.old   # if that mesh is no longer needed; then it can join", name))
+						fmt.Sprintf("on %s: systemctl disable --now meshd; meshd cleanup; "+
+							"mv /var/lib/meshd /var/lib/meshd.old   # if that mesh is no longer needed; then it can join", name))
 				}
 			}
 		}

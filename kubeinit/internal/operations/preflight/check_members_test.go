@@ -83,7 +83,8 @@ func TestMembersOfTheMeshAreChecked(t *testing.T) {
 	x.facts("gw10").Mesh.ID, x.facts("gw10").Mesh.Name = strings.Repeat("5f", 32), "planet"
 	x.facts("node04").Mesh.ID, x.facts("node04").Mesh.Name = strings.Repeat("77", 32), "other"
 	want = []string{"mesh-foreign: node04 is a member of another mesh: other (7777777777), and gw10 is in planet (5f5f5f5f5f) | " +
-		"on node04: systemctl disable --now meshd; mv /var/lib/meshd /var/lib/meshd.old   # if that mesh is no longer needed; then it can join"}
+		"on node04: systemctl disable --now meshd; meshd cleanup; " +
+		"mv /var/lib/meshd /var/lib/meshd.old   # if that mesh is no longer needed; then it can join"}
 	if diff := cmp.Diff(want, x.summaries()); diff != "" {
 		t.Errorf("in another mesh (-want +got):\n%s", diff)
 	}

@@ -47,6 +47,7 @@ mesh/node03/meshd.service: file /etc/systemd/system/meshd.service
 mesh/node03/killswitch.service: file /etc/systemd/system/meshd-killswitch.service
 mesh/node03/membership: membership in the mesh
 mesh/node03/meshd.yaml: endpoint and seeds in /etc/meshd/meshd.yaml
+mesh/node03/killswitch: unit meshd-killswitch.service
 mesh/node03/meshd: unit meshd.service
 mesh/node03/grant: grant of 10.77.0.3/32
 podnet/node03/grant: grant of 10.128.128.0/24

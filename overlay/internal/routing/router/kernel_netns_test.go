@@ -126,6 +126,21 @@ func TestRestoredGatewayKeepsTheUnreachableRouteOfAnUnknownGrant(t *testing.T) {
 	})
 }
 
+func TestBridgeThatBecomesAnUplinkPassesNothingBeforeTheNextApply(t *testing.T) {
+	onGateway(t, Config{}, func(h Host, want State) error {
+		want.Held = func() []netip.Prefix { return prefixes("10.2.0.0/24") }
+		err := errors.Join(exec.Command("ip", "link", "add", "br0", "up", "type", "bridge").Run(), h.Apply(t.Context(), want),
+			exec.Command("sh", "-ec", `ip address add 192.0.2.1/24 dev br0
+				ip route add default via 192.0.2.254 table 101; ip rule add pref 2001 lookup 101`).Run())
+		for to, passes := range map[string]bool{"10.2.0.5:53": false, "198.51.100.1:53": true} {
+			if sendErr := exchange(netip.MustParseAddrPort("192.0.2.1:5000"), netip.MustParseAddrPort(to), false); (sendErr == nil) != passes {
+				t.Errorf("datagram to %s: %v", to, sendErr)
+			}
+		}
+		return err
+	})
+}
+
 // otherPort is the Port of a gateway whose port has changed.
 type otherPort struct{ alone }
 
