@@ -73,6 +73,9 @@ type Config struct {
 	// ExitNotify tells the peer about Close (--explicit-exit-notify).
 	ExitNotify bool
 
+	// InPlace, if not nil, has the further settings of an OpenVPN process that this endpoint replaces.
+	InPlace *InPlace
+
 	// Device is where inner packets come from and go to. Required.
 	Device Device
 	// Times persists the last start time across endpoints with the same key. With nil, each endpoint takes its start time
@@ -261,7 +264,8 @@ func (c Config) withDefaults() Config {
 		c.Logger = slog.New(slog.DiscardHandler)
 	}
 	port := c.Local.Port()
-	if port == 0 && c.Transport != TCPConnect {
+	anyPort := c.Transport == TCPConnect || c.InPlace != nil && c.InPlace.AnyPort
+	if port == 0 && !anyPort {
 		port = defaultPort
 	}
 	c.Local = netip.AddrPortFrom(c.Local.Addr(), port)

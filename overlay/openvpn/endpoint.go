@@ -249,6 +249,7 @@ func (e *Endpoint) forward(out *sendBuffer, payloads [][]byte) {
 		e.count.dropped[ReasonNoPeer].Add(uint64(len(payloads)))
 		return
 	}
+	l.clamp(payloads)
 	packets, bytes := l.transmit(out, payloads)
 	e.count.outPackets.Add(uint64(packets))
 	e.count.outBytes.Add(uint64(bytes))

@@ -24,7 +24,8 @@ type link struct {
 	lastReceived atomic.Int64  // when the last authentic packet arrived, in nanoseconds since began
 	lastSent     atomic.Int64  // when the last data packet was sent, in nanoseconds since began
 	began        time.Time
-	up           atomic.Bool // the peer has authenticated
+	up           atomic.Bool  // the peer has authenticated
+	mss          atomic.Int64 // the limit for the TCP segments in IPv4 packets, or 0
 
 	// These two flags detect a peer whose compression or fragment setting differs. Both are false before the first payload.
 	readable   atomic.Bool // a payload of the peer had the configured framing
@@ -85,6 +86,8 @@ func (e *Endpoint) newLink(ctx context.Context, attempt int) (*link, error) {
 	if e.cfg.TLS != nil {
 		l.channel, err = newPointToPoint(l)
 	} else {
+		cipher, _ := cipherSpecOf(e.cfg.Static.Cipher) // Validate has checked the name
+		l.setMSS(agreement{cipher: cipher})
 		l.channel, err = newStaticChannel(l)
 	}
 	if err != nil {

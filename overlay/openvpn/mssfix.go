@@ -27,7 +27,7 @@ const (
 // mss returns the MSS limit for inner IPv4 packets, or 0 for no limit. It follows frame_calculate_mssfix of OpenVPN 2.6.
 // a has the negotiated cipher and packet format, and overIPv4 says that the outer packets are IPv4.
 func (m MSSFix) mss(cfg *Config, a agreement, overIPv4 bool) int {
-	const packetID, aeadTag = 4, 16
+	const packetID, timestamp, aeadTag = 4, 4, 16
 	if m.Size == 0 {
 		return 0
 	}
@@ -44,13 +44,14 @@ func (m MSSFix) mss(cfg *Config, a agreement, overIPv4 bool) int {
 	take(m.Outer && cfg.Transport != UDP, tcpHeader)
 	take(cfg.Transport != UDP, frameHeaderSize)
 	take(a.dataV2, dataV2Size)
-	take(!a.dataV2, dataV1Size)
+	take(!a.dataV2 && cfg.Static == nil, dataV1Size)
 	take(a.cipher.aead, aeadTag)
 	if block := a.cipher.block; !a.cipher.aead && block > 0 {
 		take(true, block+cfg.Digest.size()) // the IV and the HMAC
 		take(true, size%block+1)            // the padding
 	}
 	take(true, packetID)
+	take(cfg.Static != nil, timestamp)
 	take(cfg.Framing.firstVersion(), 1)
 	take(cfg.Fragment != 0, fragmentHeaderSize)
 	return max(size-ipv4Header-tcpHeader, minMTU)

@@ -1,10 +1,13 @@
 package openvpn
 
 import (
+	"context"
 	"crypto/tls"
 	"errors"
 	"net"
 	"reflect"
+	"strings"
+	"sync"
 )
 
 // negotiate is the goroutine of one key. It runs the TLS handshake over the key's reliable stream of control packets,
@@ -16,7 +19,7 @@ func (c *tlsChannel) negotiate(s *session, k *key) {
 	}
 	if err == nil {
 		c.negotiator.negotiated(nil)
-		err = c.readTexts(conn)
+		err = c.readTexts(conn, k.id == 0)
 		c.link.endpoint.log.Debug("control channel of a key ended", "err", err)
 		return
 	}
@@ -86,17 +89,32 @@ func readKeyMessage(conn *tls.Conn, role Role) (keyMessage, error) {
 const maxText = 1024
 
 // readTexts acts on the peer's control texts until the connection ends. It ignores unknown texts.
-func (c *tlsChannel) readTexts(conn *tls.Conn) error {
+// isFirst says that the connection is the first of its session, in which InPlace.Pulled gets the peer's options.
+func (c *tlsChannel) readTexts(conn *tls.Conn, isFirst bool) error {
+	var requests sync.WaitGroup
+	defer requests.Wait()
+	requesting, stopRequests := context.WithCancel(c.ctx)
+	defer stopRequests()
+	inPlace := c.link.endpoint.cfg.InPlace
+	pulls := isFirst && inPlace != nil && inPlace.Pulled != nil
+	if pulls {
+		requests.Go(func() { requestOptions(requesting, conn) })
+	}
 	var texts textReader
 	buf := make([]byte, maxText)
 	for {
 		n, err := conn.Read(buf)
 		for _, text := range texts.read(buf[:n]) {
-			switch text {
-			case "EXIT":
+			switch words := strings.Split(text, ","); {
+			case text == "EXIT":
 				c.link.end(errPeerExit)
-			case "PUSH_REQUEST":
-				c.negotiator.pushRequested()
+			case text == "PUSH_REQUEST":
+				if reply := c.negotiator.pushRequested(); reply != "" {
+					_, _ = conn.Write([]byte(reply + "\x00")) // after an error, the next Read fails too
+				}
+			case words[0] == pushReply && pulls:
+				stopRequests()
+				inPlace.Pulled(words[1:])
 			}
 		}
 		if err != nil {

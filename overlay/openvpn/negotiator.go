@@ -1,11 +1,13 @@
 package openvpn
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"fmt"
 	"net"
 	"strings"
+	"sync/atomic"
 )
 
 // negotiator is the part of TLS mode that differs between a point-to-point tunnel and a client of a Server.
@@ -16,8 +18,8 @@ type negotiator interface {
 	agree(ours peerInfo, state *tls.ConnectionState, theirs *keyMessage) (agreement, uint32, error)
 	// negotiated gets the result of each key negotiation. It must not block or call the channel.
 	negotiated(err error)
-	// pushRequested is called for each PUSH_REQUEST.
-	pushRequested()
+	// pushRequested is called for each PUSH_REQUEST. The result is the answer, or empty if the negotiator sends that itself.
+	pushRequested() string
 }
 
 // statedRefusal is an error of negotiator.agree, with a control text that tells the peer why it is refused.
@@ -32,7 +34,8 @@ func (e *statedRefusal) Unwrap() error { return e.err }
 // pointToPoint is the negotiator of an Endpoint.
 type pointToPoint struct {
 	link *link
-	tls  *tls.Config
+	// cipher is the negotiated cipher of the last session, or empty if the peer does not negotiate. It is never nil.
+	cipher *atomic.Pointer[Cipher]
 }
 
 // newPointToPoint returns the TLS channel for a link of an Endpoint.
@@ -41,15 +44,22 @@ func newPointToPoint(l *link) (*tlsChannel, error) {
 	if err != nil {
 		return nil, err
 	}
-	return newTLSChannel(l, pointToPoint{l, tlsConfig(l.endpoint.cfg.TLS, l.endpoint.cfg.Now)}, newCookieCheck(), wrapTime), nil
+	p := pointToPoint{l, new(atomic.Pointer[Cipher])}
+	p.cipher.Store(new(Cipher))
+	return newTLSChannel(l, p, newCookieCheck(), wrapTime), nil
 }
 
 func (p pointToPoint) handshake(ctx context.Context, stream net.Conn) (*tls.Conn, error) {
+	cfg := &p.link.endpoint.cfg
+	config, err := cmp.Or(cfg.InPlace, new(InPlace)).tlsConfig(cfg)
+	if err != nil {
+		return nil, err
+	}
 	open := tls.Client
-	if p.link.endpoint.cfg.TLS.Role == TLSServer {
+	if cfg.TLS.Role == TLSServer {
 		open = tls.Server
 	}
-	conn := open(stream, p.tls)
+	conn := open(stream, config)
 	return conn, conn.HandshakeContext(ctx)
 }
 
@@ -58,16 +68,25 @@ func (p pointToPoint) handshake(ctx context.Context, stream net.Conn) (*tls.Conn
 func (p pointToPoint) agree(ours peerInfo, state *tls.ConnectionState, theirs *keyMessage) (agreement, uint32, error) {
 	cfg := &p.link.endpoint.cfg
 	info := parsePeerInfo(theirs.peerInfo)
-	// The peer is configured as the client of a server, and would wait for options that an Endpoint never pushes.
-	if info.proto&protoPull != 0 {
+	// The peer is configured as the client of a server, and would wait for options that only an InPlace pushes.
+	if info.proto&protoPull != 0 && cfg.InPlace == nil {
 		return agreement{}, 0, errPeerPulls
 	}
 	a, err := agree(cfg.TLS.Role, ours, info, cfg.TLS.Fallback)
 	if err == nil {
 		err = theirs.checkOptions(info, a.cipher, cfg.Digest)
 	}
-	if err != nil || !a.dataV2 {
+	if err != nil {
 		return a, 0, err
+	}
+	p.link.setMSS(a)
+	var negotiated Cipher
+	if len(info.ciphers) > 0 {
+		negotiated = a.cipher.name
+	}
+	p.cipher.Store(&negotiated)
+	if !a.dataV2 {
+		return a, 0, nil
 	}
 	if !a.exporter {
 		return a, prfPeerID, nil
@@ -81,9 +100,15 @@ func (p pointToPoint) agree(ours peerInfo, state *tls.ConnectionState, theirs *k
 
 func (pointToPoint) negotiated(error) {}
 
-// pushRequested ends the link, because an Endpoint pushes no options. agree refuses most peers that pull, but a peer
+// pushRequested ends the link of an Endpoint that pushes no options. agree refuses most peers that pull, but a peer
 // before OpenVPN 2.5 does not announce protoPull.
-func (p pointToPoint) pushRequested() { p.link.end(errPeerPulls) }
+func (p pointToPoint) pushRequested() string {
+	if inPlace := p.link.endpoint.cfg.InPlace; inPlace != nil {
+		return inPlace.reply(*p.cipher.Load())
+	}
+	p.link.end(errPeerPulls)
+	return ""
+}
 
 // peerIDOf decodes a peer ID of 24 bits.
 func peerIDOf(b []byte) uint32 { return uint32(b[0])<<16 | uint32(b[1])<<8 | uint32(b[2]) }

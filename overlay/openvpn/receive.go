@@ -149,6 +149,7 @@ func (r *linkReceiver) deliver() {
 	for _, p := range r.out {
 		bytes += len(p)
 	}
+	r.link.clamp(r.out)
 	if err := e.cfg.Device.WritePackets(r.out); err != nil {
 		e.deviceFailed(err)
 	} else {

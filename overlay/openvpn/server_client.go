@@ -426,7 +426,10 @@ func (c *client) negotiated(err error) {
 }
 
 // pushRequested implements negotiator.
-func (c *client) pushRequested() { notify(c.pulled) }
+func (c *client) pushRequested() string {
+	notify(c.pulled)
+	return ""
+}
 
 // pushBundle is the size at which OpenVPN starts another PUSH_REPLY text (safe_cap in send_push_reply). A Replacement
 // must use the same size, because a client reopens its interface if the texts are split elsewhere.

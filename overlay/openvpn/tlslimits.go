@@ -8,7 +8,7 @@ import (
 	"slices"
 )
 
-// TLSLimits restricts the handshakes of a Replacement. A nil list means the defaults of crypto/tls.
+// TLSLimits restricts the handshakes of a Replacement or an InPlace. A nil list means the defaults of crypto/tls.
 type TLSLimits struct {
 	// Suites12 are the cipher suites of TLS 1.2 (--tls-cipher).
 	Suites12 []uint16
@@ -43,7 +43,7 @@ func (l TLSLimits) restrict(config *tls.Config) {
 // check applies the limits for which crypto/tls has no setting.
 func (l TLSLimits) check(state tls.ConnectionState, offered []uint16) error {
 	if state.Version == tls.VersionTLS13 {
-		isOffered := func(id uint16) bool { return slices.Contains(offered, id) }
+		isOffered := func(id uint16) bool { return id == state.CipherSuite || slices.Contains(offered, id) }
 		if l.Suites13 != nil && !slices.ContainsFunc(l.Suites13, isOffered) {
 			return errors.New("the client offers no cipher suite of tls-ciphersuites")
 		}
