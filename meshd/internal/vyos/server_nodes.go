@@ -83,6 +83,11 @@ func (v vyosServer) read() {
 			v.emit(at, o.Name, o.Args...)
 		}
 	}
+	// The default of the router differs between releases, and is not that of OpenVPN. It decides the clients' addresses.
+	if !slices.ContainsFunc(v.options, func(o serverconf.Option) bool { return o.Name == "topology" }) {
+		v.refuse(iface, "the configuration names no topology, and the default depends on the router's release",
+			"import a copy of /run/openvpn/"+v.name+`.conf, or add "server topology" with the value of the running server`)
+	}
 }
 
 // emit adds an option to the server. words has the option's name and its first arguments, and args has the rest.

@@ -91,3 +91,11 @@ func FuzzImportServers(f *testing.F) {
 		}
 	})
 }
+
+func TestTopologyOfAServerIsNotGuessed(t *testing.T) {
+	text := strings.Replace(serverCommands, "set interfaces openvpn vtun1 server topology 'subnet'\n", "", 1)
+	im, err := ImportServers(text, ImportOptions{})
+	if !errors.Is(err, serverconf.ErrRefused) || !strings.Contains(fmt.Sprint(im.Refusals), "names no topology") {
+		t.Errorf("got %v and %v", err, im.Refusals)
+	}
+}
