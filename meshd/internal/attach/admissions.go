@@ -179,6 +179,8 @@ func (a *Admissions) Update(c *conf.Config) (revoked bool) {
 // termsOf describes an OpenVPN entry. The terms are stored, so the text for an unchanged entry must stay the same.
 func termsOf(o *conf.OpenVPN) string {
 	switch {
+	case o.End != nil:
+		return fmt.Sprintf("OpenVPN tunnel of %s, which announces %v", o.End.Source.File, o.Prefixes)
 	case !o.InPlace():
 		return fmt.Sprintf("OpenVPN peer with %v", o.Prefixes)
 	case len(o.Prefixes) == 0:

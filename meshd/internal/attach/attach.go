@@ -4,7 +4,7 @@
 // An attachment is a router, a WireGuard peer, or an OpenVPN server with its clients. A link is a network interface
 // with the attachments behind it. There are three kinds of link:
 //
-//   - A router has its own openvpn.Endpoint.
+//   - A router has its own openvpn.Endpoint. A tunnel "in place" reads the OpenVPN file of the end that it replaces.
 //   - A hub has the wireguard.Endpoint that all peers of one port share.
 //   - A server has the openvpn.Server that all its clients share. A server "in place" reads an existing server.conf.
 //
@@ -15,7 +15,7 @@
 // An attachment may send only from its prefixes and its own tunnel addresses. This package checks every packet of a
 // router, and the endpoint checks the packets of the other attachments. The rule therefore also holds on hosts without
 // nftables and with keepHost. The firewall of package overlay restricts the destinations, except for a server in place,
-// where the firewall of the host restricts them.
+// where the firewall of the host restricts them. For a tunnel in place, the host restricts both sources and destinations.
 //
 // # Terms
 //

@@ -11,14 +11,14 @@ import (
 type attached struct {
 	list, name string // as in Error
 	prefixes   []netip.Prefix
-	inPlace    bool           // the entry is a server in place
+	inPlace    bool           // the entry is a server or a tunnel in place
 	routed     []netip.Prefix // the prefixes that the host routes to a server in place, whether or not they are announced
 }
 
 func (d Desired) attached() []attached {
 	var out []attached
 	for _, o := range d.OpenVPN {
-		out = append(out, attached{list: "openvpn", name: o.Name, prefixes: o.Prefixes, inPlace: o.InPlace(), routed: o.Routed()})
+		out = append(out, attached{list: "openvpn", name: o.Name, prefixes: o.Prefixes, inPlace: o.Original() != nil, routed: o.Routed()})
 	}
 	for _, w := range d.WireGuard {
 		out = append(out, attached{list: "wireguard", name: w.Name, prefixes: w.Prefixes})

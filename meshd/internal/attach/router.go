@@ -3,6 +3,8 @@ package attach
 import (
 	"context"
 	"errors"
+	"fmt"
+	"slices"
 	"sync"
 	"time"
 
@@ -24,19 +26,22 @@ type router struct {
 	stop context.CancelFunc
 	done chan struct{} // closed when run has ended
 
-	mu              sync.Mutex        // guards all below
-	endpoint        *openvpn.Endpoint // nil while no endpoint can be opened
-	filter          *filter           // the source filter of endpoint
-	wasUp           bool              // the router has been up at some time
-	since           time.Time         // when the endpoint was lost
-	lost            error             // why there is no endpoint; nil while there is an endpoint
-	earlierCounters Counters          // the totals of the previous endpoints
+	mu              sync.Mutex         // guards all below
+	endpoint        *openvpn.Endpoint  // nil while no endpoint can be opened
+	filter          *filter            // the source filter of endpoint; a tunnel in place does not use it
+	device          string             // the name of the interface
+	pulled          []core.TunnelRoute // the routes that the peer of a tunnel in place has pushed
+	skipped         []string           // the other options that the peer has pushed
+	wasUp           bool               // the router has been up at some time
+	since           time.Time          // when the endpoint was lost
+	lost            error              // why there is no endpoint; nil while there is an endpoint
+	earlierCounters Counters           // the totals of the previous endpoints
 }
 
 // openRouter starts the link to a router. ctx limits only the first attempt to open the endpoint. With retry,
 // openRouter returns no error, and keeps trying in the background.
 func openRouter(ctx context.Context, s *Set, o conf.OpenVPN, retry bool) (*router, error) {
-	r := &router{set: s, conf: o, done: make(chan struct{})}
+	r := &router{set: s, conf: o, device: o.Device, done: make(chan struct{})}
 	if err := r.open(ctx); err != nil {
 		if !retry {
 			return nil, err
@@ -55,6 +60,9 @@ func openRouter(ctx context.Context, s *Set, o conf.OpenVPN, retry bool) (*route
 
 // open creates the interface and the endpoint.
 func (r *router) open(ctx context.Context) error {
+	if end := r.conf.End; end != nil && end.Fault != "" {
+		return fmt.Errorf("%s; then run meshd reload", end.Fault)
+	}
 	device, err := r.set.openDevice(&r.conf)
 	if err != nil {
 		return err
@@ -62,9 +70,15 @@ func (r *router) open(ctx context.Context) error {
 	f := newFilter(device, &r.conf, r.set.log)
 	cfg := r.conf.Endpoint()
 	cfg.Device = f
+	if end := r.conf.End; end != nil {
+		cfg.Device = device
+		if end.File.Tunnel.Pull {
+			cfg.InPlace.Pulled = r.takePulled
+		}
+	}
 	cfg.Times = r.set.timeStore(r.conf.Name)
 	cfg.Logger = r.set.log
-	cfg.LastPeer = r.set.lastPath(r.conf.Device, r.conf.Name).Peer
+	cfg.LastPeer = r.set.lastPath(device.name, r.conf.Name).Peer
 	endpoint, err := openvpn.Open(ctx, cfg)
 	if err != nil {
 		return errors.Join(err, device.Close())
@@ -72,7 +86,17 @@ func (r *router) open(ctx context.Context) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.endpoint, r.filter, r.lost = endpoint, f, nil
+	r.device = device.name
 	return nil
+}
+
+// takePulled records the options that the peer has pushed.
+func (r *router) takePulled(options []string) {
+	routes, skipped := r.conf.End.File.PulledRoutes(options)
+	r.mu.Lock()
+	r.pulled, r.skipped = routes, skipped
+	r.mu.Unlock()
+	r.set.wake()
 }
 
 // run follows the endpoint, and opens a new endpoint whenever there is none, until ctx ends.
@@ -166,6 +190,14 @@ func (r *router) attachment() (core.Attachment, []core.Route, bool) {
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	if r.endpoint == nil {
+		return core.Attachment{}, nil, false
+	}
+	if end := r.conf.End; end != nil {
+		tunnel := end.File.Interface
+		tunnel.Routes = slices.Concat(tunnel.Routes, r.pulled)
+		return core.Attachment{Interface: r.device, MTU: end.File.MTU, Local: end.File.Local(), HostTunnel: &tunnel}, routes, true
+	}
 	t := r.conf.Tunnel
 	return core.Attachment{
 		Interface: r.conf.Device,
@@ -175,5 +207,5 @@ func (r *router) attachment() (core.Attachment, []core.Route, bool) {
 		Peers:     t.PeerAddrs(),
 
 		PeerSources: peerSources(t.PeerAddrs(), r.conf.Prefixes),
-	}, routes, r.endpoint != nil
+	}, routes, true
 }

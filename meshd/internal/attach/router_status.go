@@ -1,9 +1,12 @@
 package attach
 
 import (
+	"fmt"
 	"maps"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
+	"github.com/planetmesh/planetmesh/overlay/core"
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
 
@@ -14,8 +17,8 @@ func (r *router) snapshot() Status {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	s := Status{
-		Name: r.conf.Name, Interface: r.conf.Device, Mode: string(r.conf.Mode), Transport: r.conf.Transport.String(),
-		Prefixes: r.conf.Prefixes, Priority: r.conf.Priority,
+		Name: r.conf.Name, Interface: r.device, Mode: string(r.conf.Mode), Transport: r.conf.Transport.String(),
+		Prefixes: r.conf.Prefixes, Priority: r.conf.Priority, InPlace: r.conf.End != nil,
 		State: StateDown, Since: r.since,
 		Counters: r.countersLocked(),
 	}
@@ -23,6 +26,12 @@ func (r *router) snapshot() Status {
 	// certificates, and a peer that checks a fingerprint ignores their dates.
 	if fault := s.setCertificates(r.conf.CheckCertificates(nil, time.Now())); fault != "" {
 		s.Findings = append(s.Findings, certificateFinding(fault))
+	}
+	if len(r.skipped) > 0 {
+		s.Findings = append(s.Findings, core.Finding{
+			Check: check.OpenVPNPush, Cause: fmt.Sprintf("its peer pushes %q, which meshd does not apply", r.skipped),
+			Fix: "move these options from the file of the peer to the file of this end",
+		})
 	}
 	if r.endpoint == nil {
 		if r.lost != nil {

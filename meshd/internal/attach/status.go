@@ -55,7 +55,7 @@ type Status struct {
 	LockedOut  bool           `json:"lockedOut,omitempty"` // the peer's clock went back, and WireGuard refuses its handshakes
 	// MeshRoutes says that a server pushes the routes of the mesh.
 	MeshRoutes bool `json:"meshRoutes,omitempty"`
-	// InPlace says that a server reads a server.conf in place.
+	// InPlace says that a server or the end of a tunnel reads its OpenVPN file in place.
 	InPlace bool `json:"inPlace,omitempty"`
 	// Expires has the earliest expiry of each kind of certificate or CRL; see conf.CertificateHealth.Expires.
 	Expires map[string]time.Time `json:"expires,omitempty"`

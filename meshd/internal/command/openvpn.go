@@ -22,15 +22,18 @@ func newOpenVPN() *cobra.Command {
 	var p paths
 	cmd := &cobra.Command{
 		Use:   "openvpn --import FILE",
-		Short: "Import the configuration of an OpenVPN server",
+		Short: "Import the configuration of an OpenVPN server or tunnel",
 		Long: `Openvpn checks that meshd can take the place of an OpenVPN server, and writes an entry that names the
 server's file. meshd then reads that file, its client-config-dir and its CRL in place. The entry also has
 the options on the command line of the running server or of its systemd unit. Under systemd, a drop-in
 lets meshd write the status file and the pool file.
 
+The file of a point-to-point tunnel is imported in the same way. Give the file of the end that meshd
+replaces. The interface keeps its name, and the routes and the firewall of the host keep applying.
+
 If the server has passwords, plug-ins, scripts or "dev tap", the command names the line and writes
 nothing. For the interfaces of a VyOS configuration that are in mode server, it writes the files of
-OpenVPN too. "meshd vyos --import" reads point-to-point tunnels.`,
+OpenVPN too. "meshd vyos --import" attaches a router that stays, as a new peer.`,
 		Example: `  meshd openvpn --import /etc/openvpn/server/server.conf --add-to /etc/meshd/meshd.yaml`,
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {

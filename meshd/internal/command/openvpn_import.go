@@ -29,7 +29,8 @@ import (
 	"github.com/planetmesh/planetmesh/meshd/internal/vyos"
 )
 
-// serverImport is the state of meshd openvpn --import, which lets meshd take the place of an OpenVPN server.
+// serverImport is the state of meshd openvpn --import, which lets meshd take the place of an OpenVPN server,
+// or of one end of a tunnel.
 // The import does not translate a server.conf. It checks that meshd supports the options, and writes an entry for
 // meshd.yaml that names the file. meshd then reads that file in place. Only a VyOS configuration and standard input have
 // no such file, so the import creates one.
@@ -69,7 +70,7 @@ func (im *serverImport) read(file string) error {
 func explainImport(file string, err error) error {
 	if errors.Is(err, serverconf.ErrNoServer) {
 		return cli.Hint(fmt.Errorf("%s: %w", file, err),
-			"for a point-to-point tunnel, give the router's configuration to meshd vyos --import")
+			"to replace the router's end of a tunnel, import a copy of its /run/openvpn/vtunN.conf with the keys that this file names")
 	}
 	return cli.Hint(fmt.Errorf("%s: %w", file, err), "see the errors above, or "+serverconf.RunBeside)
 }
@@ -88,7 +89,7 @@ func (im *serverImport) readRouter(file, text string) error {
 	im.result.Missing = append(im.result.Missing, router.Missing...)
 	for _, s := range router.Servers {
 		source := serverconf.Source{File: s.File, Version: s.Version}
-		im.entries = append(im.entries, serverEntry{OpenVPN: conf.OpenVPN{Name: s.Name, Server: &conf.Server{Source: source}}})
+		im.entries = append(im.entries, serverEntry{OpenVPN: conf.OpenVPN{Name: s.Name, Server: &conf.Server{Original: conf.Original{Source: source}}}})
 	}
 	return nil
 }
@@ -103,10 +104,11 @@ func (im *serverImport) readCopy(text []byte) error {
 	// The copy is stored in another directory. The option cd keeps its relative paths pointing into the current directory.
 	cd := serverconf.Option{Name: "cd", Args: []string{dir}}
 	source := serverconf.Source{File: inputName(stdio), Before: []string{cd.String()}, Version: serverconf.DefaultVersion}
+	source.Tunnel = !serverconf.Parse(source, text).IsServer
 	if err := im.add("server", serverconf.Instance{Source: source}, serverconf.Parse(source, text)); err != nil {
 		return err
 	}
-	im.entries[len(im.entries)-1].Server.Source.File = copyName
+	im.entries[len(im.entries)-1].Original().Source.File = copyName
 	im.result.Files = append(im.result.Files, imported.File{Name: copyName, Data: text})
 	return nil
 }
@@ -128,6 +130,7 @@ func (im *serverImport) readInPlace(file string) error {
 	for _, instance := range instances {
 		versionKnown := instance.Source.Version != 0
 		instance.Source.Version = cmp.Or(instance.Source.Version, serverconf.DefaultVersion)
+		instance.Source.Tunnel = !serverconf.Read(instance.Source).IsServer
 		if err := im.add(im.freeName(stem, path), instance, serverconf.Read(instance.Source)); err != nil {
 			return err
 		}
@@ -157,7 +160,9 @@ func (im *serverImport) readExisting(config string) {
 // previous name again, so that the second import is refused as a duplicate.
 func (im *serverImport) freeName(stem, file string) string {
 	isTaken := func(name string) bool {
-		ofOtherFile := func(o conf.OpenVPN) bool { return o.Name == name && o.InPlace() && o.Server.Source.File != file }
+		ofOtherFile := func(o conf.OpenVPN) bool {
+			return o.Name == name && o.Original() != nil && o.Original().Source.File != file
+		}
 		isImported := func(e serverEntry) bool { return e.Name == name }
 		return slices.ContainsFunc(im.existing, ofOtherFile) || slices.ContainsFunc(im.entries, isImported)
 	}
@@ -176,10 +181,11 @@ func (im *serverImport) freeName(stem, file string) string {
 // the server. It returns an error if there is a refusal.
 func (im *serverImport) add(name string, instance serverconf.Instance, report serverconf.Report) error {
 	file := instance.Source.File
-	if !report.IsServer {
-		return explainImport(file, serverconf.ErrNoServer)
+	original := conf.Original{Source: instance.Source}
+	e := serverEntry{OpenVPN: conf.OpenVPN{Name: name, End: &original}}
+	if !instance.Source.Tunnel {
+		e.OpenVPN = conf.OpenVPN{Name: name, Mode: conf.ModeServer, Server: &conf.Server{Original: original}}
 	}
-	e := serverEntry{OpenVPN: conf.OpenVPN{Name: name, Mode: conf.ModeServer, Server: &conf.Server{Source: instance.Source}}}
 	refusals := e.TakeServerFile(report)
 	warnings := report.Warnings
 	if len(refusals) == 0 {
@@ -189,8 +195,14 @@ func (im *serverImport) add(name string, instance serverconf.Instance, report se
 		}
 		var skipped inputerr.List
 		refusals, skipped = e.CheckServerFiles()
-		refusals = append(refusals, e.Server.File.CheckHost(cmp.Or(e.device, e.Device))...)
+		refusals = append(refusals, e.Original().File.CheckHost(cmp.Or(e.device, e.Device))...)
 		warnings = slices.Concat(warnings, skipped, keyWarnings(&e.OpenVPN, report.Keys))
+	}
+	switch {
+	case len(refusals) > 0:
+	case e.End != nil:
+		refusals = refuseFarEnd(e.End.File, interfaceAddresses())
+	default:
 		// OpenVPN admits some kinds of clients that meshd does not. No file shows whether such a client exists, so this only warns.
 		for _, client := range e.Server.File.UnstatedLimits() {
 			warnings = append(warnings, inputerr.Error{Problem: "meshd cannot admit " + client, Fix: "check the files of the clients"})
@@ -218,7 +230,7 @@ func keyWarnings(o *conf.OpenVPN, keys map[string]serverconf.Option) (warnings i
 	for _, line := range certificateWarnings(o) {
 		warnings = append(warnings, inputerr.Error{Problem: line, Fix: "renew it"})
 	}
-	for _, name := range []string{"key", "tls-auth", "tls-crypt", "tls-crypt-v2"} {
+	for _, name := range []string{"key", "secret", "tls-auth", "tls-crypt", "tls-crypt-v2"} {
 		key, found := keys[name]
 		if !found {
 			continue
@@ -277,15 +289,19 @@ func (e serverEntry) yaml() string {
 		}
 	}
 	line("  - name: %q", e.Name)
-	line("    mode: server")
+	mode := "server"
+	if e.End != nil {
+		mode = "tunnel"
+	}
+	line("    mode: %s", mode)
 	if e.device != "" {
 		line("    device: %q", e.device)
 	}
 	if len(e.Prefixes) > 0 {
 		line(`    prefixes: ["%s"]`, strings.ReplaceAll(joinPrefixes(e.Prefixes), ", ", `", "`))
 	}
-	source := e.Server.Source
-	line("    server:")
+	source := e.Original().Source
+	line("    %s:", mode)
 	line("      config: %q", source.File)
 	line("      version: %v", source.Version)
 	list("optionsBefore", source.Before)
@@ -331,6 +347,11 @@ func (im *serverImport) conclude(config string) error {
 			fmt.Fprintf(im.notes, "note: %s: the running gateway announces %s, and the key \"prefixes\" keeps that\n",
 				e.Name, joinPrefixes(e.Prefixes))
 		}
+		if e.End != nil {
+			fmt.Fprintf(im.notes, "note: %s: meshd becomes the end of the tunnel that has %v on %s; the host keeps routing and filtering\n",
+				e.Name, e.End.File.Local()[0], cmp.Or(e.device, e.Device))
+			continue
+		}
 		var dirs []string
 		if e.Server.File != nil {
 			for _, file := range e.Server.File.WrittenFiles() {
@@ -343,7 +364,9 @@ func (im *serverImport) conclude(config string) error {
 			}
 		}
 	}
-	fmt.Fprintln(im.notes, `note: the clients keep their routes; "meshRoutes: true" below "server:" joins them to the mesh`)
+	if slices.ContainsFunc(im.entries, func(e serverEntry) bool { return e.End == nil }) {
+		fmt.Fprintln(im.notes, `note: the clients keep their routes; "meshRoutes: true" below "server:" joins them to the mesh`)
+	}
 	return nil
 }
 

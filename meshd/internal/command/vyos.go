@@ -251,6 +251,10 @@ func (v *vyosCommand) tunnel(cmd *cobra.Command, r *vyos.Router, i int, name str
 	if c.OpenVPN[k].Server != nil {
 		return vyos.Tunnel{}, cli.Hint(fmt.Errorf("%s is a server, and no point-to-point tunnel", name), "give the router a client certificate and mode client; it pulls its addresses and routes")
 	}
+	if end := c.OpenVPN[k].End; end != nil {
+		err := fmt.Errorf("%s replaces the end of a tunnel with %s", name, end.Source.File)
+		return vyos.Tunnel{}, cli.Hint(err, "the router keeps its configuration, and needs no commands")
+	}
 	t := vyos.Tunnel{OpenVPN: c.OpenVPN[k], Interface: fmt.Sprintf("vtun%d", i+1)}
 	if i < len(v.interfaces) {
 		t.Interface = v.interfaces[i]

@@ -33,6 +33,11 @@ func (v *vyosCommand) importRouter(cmd *cobra.Command) error {
 	case err != nil:
 		return cli.Hint(fmt.Errorf("%s: %w", v.importFile, err), "see the warnings; the relevant part of a router's configuration is \"interfaces openvpn\"")
 	}
+	if err := refuseOwnEnd(im.Config, interfaceAddresses()); err != nil {
+		return fmt.Errorf("%s: %w", v.importFile, err)
+	}
+	fmt.Fprintf(notes, "note: the entry is the other end of this tunnel, on a new interface that no firewall rule names; "+
+		"to replace an end, give its own file to meshd openvpn --import\n")
 	return emitImported(cmd, v.output, &im.Result)
 }
 

@@ -131,10 +131,10 @@ func (o *OpenVPN) CheckCertificates(crls []*x509.RevocationList, now time.Time) 
 			check(ExpiryCA, fmt.Sprintf("the CA %q", ca.Subject), ca.NotAfter, len(k.authorities) == 1)
 		}
 	}
-	// With an expired CRL, a server in place refuses every client, as OpenVPN does. Other servers keep using that CRL.
+	// With an expired CRL, an entry in place refuses every peer, as OpenVPN does. Other servers keep using that CRL.
 	for _, list := range crls {
 		if !list.NextUpdate.IsZero() {
-			check(ExpiryCRL, fmt.Sprintf("the CRL of %q", list.Issuer), list.NextUpdate, o.InPlace())
+			check(ExpiryCRL, fmt.Sprintf("the CRL of %q", list.Issuer), list.NextUpdate, o.Original() != nil)
 		}
 	}
 	for _, c := range k.chain {

@@ -127,7 +127,7 @@ func wantSameSocket(a, b *attachment) bool {
 func (p *parser) checkAnnounced(c *Config, list []*attachment) {
 	routes := len(c.Routes)
 	for _, a := range list {
-		if a.InPlace() { // the host routes its prefixes, so an announced prefix may contain them
+		if a.Original() != nil { // the host routes its prefixes, so an announced prefix may contain them
 			announceInPlace(c, a)
 			routes += len(a.Prefixes)
 			continue

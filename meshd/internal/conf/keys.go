@@ -46,7 +46,7 @@ const maxKeyFile = 64 << 10
 
 // readKeys reads the key files of an entry into a.Keys, and reports what is wrong with them.
 func (p *parser) readKeys(a *attachment) {
-	if a.InPlace() { // TakeServerFile has read the keys that the server.conf names
+	if a.Original() != nil { // TakeServerFile has read the keys that the OpenVPN file names
 		return
 	}
 	var all bytes.Buffer // keyFile appends each file, as the input of Keys.sum

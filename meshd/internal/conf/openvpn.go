@@ -34,9 +34,10 @@ type OpenVPN struct {
 	DataCiphers  []openvpn.Cipher // tls: the ciphers to negotiate; nil means the default of package openvpn
 	Auth         openvpn.Digest
 	Compression  openvpn.Framing
-	Fragment     int     // bytes; 0 means off
-	TLS          *TLS    // nil in mode static
-	Server       *Server // nil unless the mode is server
+	Fragment     int       // bytes; 0 means off
+	TLS          *TLS      // nil in mode static
+	Server       *Server   // nil unless the mode is server
+	End          *Original // nil unless the entry replaces the end of a tunnel in place
 
 	Ping         time.Duration
 	PingRestart  time.Duration
@@ -121,7 +122,7 @@ type attachment struct {
 // at returns the field of one of the entry's keys, such as openvpn[1].listen.
 func (a *attachment) at(key string) string { return a.path + "." + key }
 
-// openvpn reads the list openvpn. An entry either names a server.conf (see inPlace) or has all its settings in YAML.
+// openvpn reads the list openvpn. An entry either names an OpenVPN file (see inPlace and tunnelEnd) or has all its settings in YAML.
 func (p *parser) openvpn(n *yaml.Node, field string) []*attachment {
 	var list []*attachment
 	p.List(n, field, "a list of attachments, each with \"name:\" and \"mode:\"", MaxAttachments, func(n *yaml.Node, field string) {
@@ -132,6 +133,12 @@ func (p *parser) openvpn(n *yaml.Node, field string) []*attachment {
 		a.PingRestart = defaultPingRestart
 		a.Renegotiate = defaultRenegotiate
 		p.Variant("{server: {config: server.conf}}") // adds that form to the JSON schema
+		p.Variant("{mode: tunnel}")
+		if namesTunnelFile(n) {
+			p.tunnelEnd(a, n)
+			list = append(list, a)
+			return
+		}
 		if namesServerFile(n) {
 			p.inPlace(a, n)
 			list = append(list, a)

@@ -33,8 +33,16 @@ func (o *OpenVPN) Endpoint() openvpn.Config {
 	}
 	if o.Mode == ModeStatic {
 		c.Static = &openvpn.Static{Key: o.Keys.Static, Direction: o.KeyDirection, Cipher: o.Cipher}
-		return c
+	} else {
+		o.addTLS(&c)
 	}
+	if o.End != nil {
+		o.completeEnd(&c)
+	}
+	return c
+}
+
+func (o *OpenVPN) addTLS(c *openvpn.Config) {
 	// The TLS modes notify by default. The notification goes only to a peer that has offered cc-exit, as OpenVPN 2.6 and
 	// later do. Such a peer restarts and does not exit.
 	c.ExitNotify = !o.NoExitNotify
@@ -42,7 +50,6 @@ func (o *OpenVPN) Endpoint() openvpn.Config {
 	for _, cipher := range o.DataCiphers {
 		c.Insecure = c.Insecure || cipher == openvpn.CipherNone
 	}
-	return c
 }
 
 // endpointTLS returns the TLS settings of o, for both Endpoint and ServerConfig.

@@ -15,21 +15,27 @@ import (
 	"github.com/planetmesh/planetmesh/meshd/internal/serverconf"
 )
 
-// ReadCRLs reads the revocation lists of a server, if it has any. It needs the Keys that Load read.
+// ReadCRLs reads the revocation lists of an entry, if it has any. It needs the Keys that Load read.
 func (o *OpenVPN) ReadCRLs() ([]*x509.RevocationList, error) {
-	if f := o.Server.File; f != nil && f.InlineCRL != "" {
-		return parseCRLs(pemLines([]byte(f.InlineCRL)), o.Keys.authorities)
+	var path string
+	if original := o.Original(); original != nil && original.File != nil {
+		if inline := original.File.InlineCRL; inline != "" {
+			return parseCRLs(pemLines([]byte(inline)), o.Keys.authorities)
+		}
+		path = original.File.CRL
+	} else if o.Server != nil {
+		path = o.Server.CRL
 	}
-	if o.Server.CRL == "" {
+	if path == "" {
 		return nil, nil
 	}
-	text, err := serverconf.ReadFile(o.Server.CRL)
+	text, err := serverconf.ReadFile(path)
 	if err != nil {
 		return nil, err
 	}
 	lists, err := parseCRLs(text, o.Keys.authorities)
 	if err != nil {
-		return nil, fmt.Errorf("%s: %w", o.Server.CRL, err)
+		return nil, fmt.Errorf("%s: %w", path, err)
 	}
 	return lists, nil
 }

@@ -31,9 +31,10 @@ func (o *OpenVPN) InPlace() bool { return o.Server != nil && o.Server.Source.Fil
 // JoinsMesh reports whether the clients of a server get the routes of the mesh.
 func (o *OpenVPN) JoinsMesh() bool { return o.Server.MeshRoutes && len(o.Prefixes) > 0 }
 
-// Routed returns the prefixes that the host routes to a server in place, whether or not they are announced.
+// Routed returns the prefixes that the host routes to an entry in place, whether or not they are announced.
 func (o *OpenVPN) Routed() []netip.Prefix {
-	if o.Server == nil || o.Server.File == nil {
+	original := o.Original()
+	if original == nil || original.File == nil {
 		return nil
 	}
 	isTooWide := func(p netip.Prefix) bool { // no certificate can grant such a prefix
@@ -42,7 +43,7 @@ func (o *OpenVPN) Routed() []netip.Prefix {
 		}
 		return p.Bits() < 8
 	}
-	return Outermost(slices.DeleteFunc(o.Server.File.Prefixes(), isTooWide))
+	return Outermost(slices.DeleteFunc(original.File.Prefixes(), isTooWide))
 }
 
 // MeshRoutes returns the routes of the mesh that a server pushes to its clients. known are all prefixes of the mesh.
@@ -66,9 +67,8 @@ func namesServerFile(n *yaml.Node) bool {
 
 // inPlace reads an entry that names a server.conf. Unless p.files is noFiles, it also reads the server.conf and its keys.
 func (p *parser) inPlace(a *attachment, n *yaml.Node) {
-	s := &Server{Source: serverconf.Source{Version: serverconf.DefaultVersion}}
+	s := &Server{Original: Original{Source: serverconf.Source{Version: serverconf.DefaultVersion}}}
 	a.Server = s
-	versions := []serverconf.Version{serverconf.V24, serverconf.V25, serverconf.V26, serverconf.V27}
 	p.Mapping(n, a.path, "the keys of an attachment",
 		p.nameKey(a),
 		yamldoc.Required("mode", `"mode: server"`, yamldoc.Word(&p.Reader, &a.Mode, ModeServer)),
@@ -76,17 +76,33 @@ func (p *parser) inPlace(a *attachment, n *yaml.Node) {
 		yamldoc.Optional("prefixes", resultOf(p.attachedPrefixes)(&a.Prefixes)),
 		p.priorityKey(a),
 		yamldoc.Optional("server", func(n *yaml.Node, field string) {
-			p.Mapping(n, field, `"config:" below it`,
-				yamldoc.Optional("config", p.Path(&s.Source.File)),
-				yamldoc.Optional("version", yamldoc.Choice(&p.Reader, &s.Source.Version, serverconf.Version.String, versions...)),
-				yamldoc.Optional("optionsBefore", p.optionLines(&s.Source.Before)),
-				yamldoc.Optional("optionsAfter", p.optionLines(&s.Source.After)),
+			keys := append([]yamldoc.Key{yamldoc.Optional("config", p.Path(&s.Source.File))}, p.sourceKeys(&s.Source)...)
+			p.Mapping(n, field, `"config:" below it`, append(keys,
 				yamldoc.Optional("meshRoutes", p.Bool(&s.MeshRoutes)),
 				yamldoc.Optional("reconnectForRoutes", p.Bool(&s.ReconnectForRoutes)),
-			)
+			)...)
 		}),
 	)
-	if p.Broken(a.path) || p.files == noFiles {
+	p.readOriginal(a, "server.config")
+	if s.MeshRoutes && a.Prefixes == nil {
+		a.Prefixes = a.Routed()
+	}
+}
+
+// sourceKeys declares the keys that say how OpenVPN was started with its file.
+func (p *parser) sourceKeys(s *serverconf.Source) []yamldoc.Key {
+	versions := []serverconf.Version{serverconf.V24, serverconf.V25, serverconf.V26, serverconf.V27}
+	return []yamldoc.Key{
+		yamldoc.Optional("version", yamldoc.Choice(&p.Reader, &s.Version, serverconf.Version.String, versions...)),
+		yamldoc.Optional("optionsBefore", p.optionLines(&s.Before)),
+		yamldoc.Optional("optionsAfter", p.optionLines(&s.After)),
+	}
+}
+
+// readOriginal reads the OpenVPN file that a key of the entry names, and the keys that the file names.
+func (p *parser) readOriginal(a *attachment, key string) {
+	s := a.Original()
+	if s == nil || p.Broken(a.path) || p.files == noFiles {
 		return
 	}
 	s.Source.File, _ = filepath.Abs(s.Source.File) // without a working directory, the file is not found
@@ -102,12 +118,9 @@ func (p *parser) inPlace(a *attachment, n *yaml.Node) {
 			text += "; fix: " + refusal.Fix
 		}
 		if p.files == allFiles {
-			p.Fault(a.at("server.config"), text, "")
+			p.Fault(a.at(key), text, "")
 		}
 		s.Fault = cmp.Or(s.Fault, text)
-	}
-	if s.MeshRoutes && a.Prefixes == nil {
-		a.Prefixes = a.Routed()
 	}
 }
 
@@ -123,7 +136,7 @@ func (p *parser) optionLines(out *[]string) yamldoc.Read {
 }
 
 // TakeServerFile fills an entry from report, the parsed server.conf, and reads the keys that the server.conf names.
-// The caller must have set o.Server.Source. Each refusal is a reason why the server cannot run.
+// The caller must have set the Source of o.Original(). Each refusal is a reason why the server cannot run.
 func (o *OpenVPN) TakeServerFile(report serverconf.Report) (refusals inputerr.List) {
 	f := report.Server
 	if f == nil {
@@ -144,8 +157,12 @@ func (o *OpenVPN) TakeServerFile(report serverconf.Report) (refusals inputerr.Li
 	o.Fragment = f.Fragment
 	o.Renegotiate = f.Renegotiate
 	o.TLS = &TLS{Wrap: f.Wrap, WrapDirection: f.WrapDirection, MinVersion: f.MinTLS}
+	o.Original().File = f
+	if o.End != nil {
+		o.takeEnd(f)
+		return nil
+	}
 	s := o.Server
-	s.File = f
 	s.Pool = f.Pool
 	s.CRL = f.CRL
 	s.RemoteCertTLS = f.RemoteCertTLS
@@ -157,12 +174,13 @@ func (o *OpenVPN) TakeServerFile(report serverconf.Report) (refusals inputerr.Li
 
 // CheckServerFiles checks the files that a server in place reads while it runs: the clients' files, the CRLs and the leases.
 func (o *OpenVPN) CheckServerFiles() (refusals, warnings inputerr.List) {
-	clients := o.Server.File.ReadClients()
+	file := o.Original().File
+	clients := file.ReadClients()
 	refusals = clients.Refusals
 	if _, err := o.ReadCRLs(); err != nil {
 		refusals = append(refusals, inputerr.Error{Problem: "crl-verify: " + err.Error(), Fix: "make the CRL with easyrsa gen-crl"})
 	}
-	if _, err := o.Server.File.ReadLeases(); err != nil {
+	if _, err := file.ReadLeases(); err != nil {
 		refusals = append(refusals, inputerr.Error{Problem: "ifconfig-pool-persist: " + err.Error()})
 	}
 	return refusals, clients.Warnings
@@ -196,13 +214,22 @@ func readInPlaceKeys(options map[string]serverconf.Option) (k Keys, refusals inp
 		return k, refusals
 	}
 	k.sum = sha256.Sum256(all.Bytes())
+	if text, isStatic := texts["secret"]; isStatic {
+		var err error
+		if k.Static, err = openvpn.ParseStaticKey(text); err != nil {
+			refuse("secret", err.Error(), "the file that openvpn --genkey makes")
+		}
+		return k, refusals
+	}
 	if isEncrypted(texts["key"]) {
 		refuse("key", errEncrypted.Error(), "an unencrypted copy: openssl pkey -in KEY -out NEW")
 	} else if err := k.setCertificate(slices.Concat(texts["cert"], texts["extra-certs"]), texts["key"]); err != nil {
 		refuse("cert", err.Error(), wantKeyPair)
 	}
-	if err := k.setAuthorities(texts["ca"]); err != nil {
-		refuse("ca", err.Error(), "certificates in PEM form")
+	if text, hasCA := texts["ca"]; hasCA { // a tunnel may have only fingerprints
+		if err := k.setAuthorities(text); err != nil {
+			refuse("ca", err.Error(), "certificates in PEM form")
+		}
 	}
 	for name, text := range texts {
 		var err error
@@ -221,7 +248,7 @@ func readInPlaceKeys(options map[string]serverconf.Option) (k Keys, refusals inp
 	return k, refusals
 }
 
-// announceInPlace adds to a.Prefixes each prefix of the key announce that lies within a.Routed(). a is a server in place.
+// announceInPlace adds to a.Prefixes each prefix of the key announce that lies within a.Routed(). a is an entry in place.
 func announceInPlace(c *Config, a *attachment) {
 	for _, r := range c.Routes {
 		if Covers(a.Routed(), r.Prefix) && !Covers(a.Prefixes, r.Prefix) {

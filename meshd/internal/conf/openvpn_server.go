@@ -14,7 +14,6 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/planetmesh/planetmesh/internal/text/yamldoc"
-	"github.com/planetmesh/planetmesh/meshd/internal/serverconf"
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
 
@@ -29,11 +28,7 @@ type Server struct {
 	DuplicateCN   bool         // several clients with one common name may be connected at once
 	MaxClients    int
 
-	// These fields are only for a server in place; see OpenVPN.InPlace. Source names the server.conf, and File is its content.
-	// Fault says why the server cannot run. File is nil if the server.conf or its keys were refused, or were not read.
-	Source serverconf.Source
-	File   *serverconf.Server
-	Fault  string
+	Original // only for a server in place; see OpenVPN.InPlace
 }
 
 // Reloadable has the keys that a running server can change.

@@ -104,17 +104,18 @@ func (d *Daemon) pendingChanges() []core.Finding {
 		Fix: "reload the configuration"}}
 }
 
-// changedServerFiles warns of the servers in place whose options or keys have changed. OpenVPN too reads them only at its start.
+// changedServerFiles warns of the entries in place whose options or keys have changed. OpenVPN too reads them only at its start.
 func changedServerFiles(last, next *conf.Config) (found []core.Finding) {
 	for _, after := range next.OpenVPN {
-		i := slices.IndexFunc(last.OpenVPN, func(o conf.OpenVPN) bool { return o.Name == after.Name && o.InPlace() })
-		if i < 0 || !after.InPlace() {
+		i := slices.IndexFunc(last.OpenVPN, func(o conf.OpenVPN) bool { return o.Name == after.Name && o.Original() != nil })
+		original := after.Original()
+		if i < 0 || original == nil {
 			continue
 		}
-		if before := last.OpenVPN[i]; !before.Keys.Equal(after.Keys) || !reflect.DeepEqual(before.Server.File, after.Server.File) {
+		if before := last.OpenVPN[i]; !before.Keys.Equal(after.Keys) || !reflect.DeepEqual(before.Original().File, original.File) {
 			found = append(found, core.Finding{
-				Check: check.ReloadPending, Cause: after.Server.Source.File + " or one of its keys has changed since meshd has read it",
-				Fix: cmp.Or(after.Server.Fault, "reload the configuration"),
+				Check: check.ReloadPending, Cause: original.Source.File + " or one of its keys has changed since meshd has read it",
+				Fix: cmp.Or(original.Fault, "reload the configuration"),
 			})
 		}
 	}

@@ -23,7 +23,7 @@ type ungranted struct {
 
 // grantedPart splits the prefixes of c by the grant. d has the routes and attachments with only their granted prefixes,
 // and left has the other prefixes.
-// An attachment that loses all its prefixes is left out, except for a server in place.
+// An attachment that loses all its prefixes is left out, except for a server or a tunnel in place.
 func grantedPart(c *conf.Config, granted []netip.Prefix) (d attach.Desired, left []ungranted) {
 	// leaveOut reports whether p is not granted, and then adds p to left.
 	leaveOut := func(p netip.Prefix, list, name string) bool {
@@ -42,7 +42,7 @@ func grantedPart(c *conf.Config, granted []netip.Prefix) (d attach.Desired, left
 	d.Announce = slices.DeleteFunc(slices.Clone(c.Routes), func(r core.Route) bool { return leaveOut(r.Prefix, "", "") })
 	for _, o := range c.OpenVPN {
 		usable := keepGranted(&o.Prefixes, "openvpn", o.Name)
-		if usable || o.InPlace() {
+		if usable || o.Original() != nil {
 			d.OpenVPN = append(d.OpenVPN, o)
 		}
 	}

@@ -138,7 +138,7 @@ func (r *reader) readTLS() {
 }
 
 // KeyOptions are the names in Report.Keys.
-var KeyOptions = []string{"ca", "cert", "extra-certs", "key", "tls-auth", "tls-crypt", "tls-crypt-v2"}
+var KeyOptions = []string{"ca", "cert", "extra-certs", "key", "secret", "tls-auth", "tls-crypt", "tls-crypt-v2"}
 
 // readKeys fills in Report.Keys, and reads how the control channel is protected and where the CRL is. It opens no file.
 func (r *reader) readKeys() {
@@ -148,7 +148,7 @@ func (r *reader) readKeys() {
 		if o := r.last(name); o.isSet() {
 			o.Args = []string{r.path(o)}
 			r.Keys[name] = o
-		} else if name == "ca" || name == "cert" || name == "key" {
+		} else if name == "ca" && !r.has("peer-fingerprint") || name == "cert" || name == "key" {
 			r.refuse(Option{Name: name}, "the option is missing", "")
 		}
 	}
@@ -159,7 +159,7 @@ func (r *reader) readKeys() {
 		s.Wrap = openvpn.WrapCrypt
 	case r.has("tls-auth"):
 		s.Wrap = openvpn.WrapAuth
-		r.readDirection()
+		s.WrapDirection = r.direction("tls-auth")
 	}
 	if o := r.last("tls-crypt-v2"); o.arg(1) == "force-cookie" {
 		r.refuseValue(o, o.Args[1])
@@ -174,22 +174,23 @@ func (r *reader) readKeys() {
 	}
 }
 
-// readDirection sets the key direction of tls-auth from the last line that has a direction. An inline key has no
+// direction returns the key direction of tls-auth or secret, from the last line that has a direction. An inline key has no
 // direction of its own, and keeps the direction of an earlier line.
-func (r *reader) readDirection() {
-	for _, o := range r.all("tls-auth", "key-direction") {
+func (r *reader) direction(name string) (d openvpn.Direction) {
+	for _, o := range r.all(name, "key-direction") {
 		word := o.arg(0) // "key-direction DIRECTION" or "tls-auth FILE [DIRECTION]"
-		if o.Name == "tls-auth" {
+		if o.Name == name {
 			word = o.arg(1)
 		}
 		switch word {
 		case "": // the line has no direction
 		case "0":
-			r.server.WrapDirection = openvpn.Direction0
+			d = openvpn.Direction0
 		case "1":
-			r.server.WrapDirection = openvpn.Direction1
+			d = openvpn.Direction1
 		default:
 			r.refuseValue(o, word)
 		}
 	}
+	return d
 }

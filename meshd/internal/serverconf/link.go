@@ -28,8 +28,14 @@ func (r *reader) readSocket() {
 	} else if proto.isSet() {
 		r.refuseValue(proto, proto.Args[0])
 	}
-	const defaultPort = 1194
-	port := r.number(r.last("port", "lport"), 0, defaultPort, 1, math.MaxUint16)
+	r.readListen(family, r.number(r.last("port", "lport"), 0, defaultPort, 1, math.MaxUint16))
+}
+
+const defaultPort = 1194
+
+// readListen reads the local address. family is "4" or "6" if the protocol names a family.
+func (r *reader) readListen(family string, port int) {
+	s := r.server
 	var addr netip.Addr
 	if o := r.last("local"); o.isSet() {
 		addr, _ = netip.ParseAddr(o.Args[0])

@@ -6,6 +6,19 @@ import (
 	"strings"
 )
 
+// pushed returns the options of the "push" lines.
+func (r *reader) pushed() (options []string) {
+	for _, o := range r.all("push") {
+		option := strings.Join(o.Args, " ")
+		// A comma separates the options in the server's PUSH_REPLY message.
+		if strings.Contains(option, ",") || len(option) > maxWord {
+			r.refuse(o, "a pushed option is too long or has a comma", "correct the line")
+		}
+		options = append(options, option)
+	}
+	return options
+}
+
 // readPush builds the list of pushed options in the order of options_postprocess_mutate: first the "push" lines, and then
 // the options that server-ipv6, server, keepalive and tcp-nodelay imply. It also sets the server's own ping timers.
 func (r *reader) readPush() {
@@ -13,14 +26,7 @@ func (r *reader) readPush() {
 	push := func(format string, args ...any) {
 		s.defaults.Push = append(s.defaults.Push, fmt.Sprintf(format, args...))
 	}
-	for _, o := range r.all("push") {
-		option := strings.Join(o.Args, " ")
-		// A comma separates the options in the server's PUSH_REPLY message.
-		if strings.Contains(option, ",") || len(option) > maxWord {
-			r.refuse(o, "a pushed option is too long or has a comma", "correct the line")
-		}
-		push("%s", option)
-	}
+	s.defaults.Push = r.pushed()
 	if r.has("server-ipv6") {
 		push("tun-ipv6")
 	}

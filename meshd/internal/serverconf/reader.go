@@ -75,7 +75,11 @@ func (r *reader) add(o Option) {
 	if o.Name == "server" || o.Name == "server-bridge" || o.Name == "server-ipv6" || isModeServer {
 		r.IsServer = true
 	}
-	switch rule := ruleOf()[o.Name]; {
+	rules := ruleOf()
+	if r.server.Tunnel != nil {
+		rules = tunnelRuleOf()
+	}
+	switch rule := rules[o.Name]; {
 	case rule == nil && (optional || r.ignoresAll || slices.Contains(r.unknownIgnore, o.Name)):
 		r.Ignored = append(r.Ignored, o)
 	case rule == nil:
@@ -146,7 +150,11 @@ func (r *reader) pathAfterChroot(o Option) (path, base string) {
 // finish derives the Server from the collected options, unless an option was refused already. The order of the calls
 // matters, because a read method may use the fields that an earlier method has set.
 func (r *reader) finish() Report {
-	if len(r.Refusals) == 0 {
+	switch {
+	case len(r.Refusals) > 0:
+	case r.server.Tunnel != nil:
+		r.readTunnel()
+	default:
 		r.readSocket()
 		r.readDevice()
 		r.readAddresses()
@@ -258,6 +266,12 @@ func (r *reader) readFiles() {
 	s.Leases = LeaseFile{Path: r.path(persist), Fixed: r.seconds(persist, 1, 1) == 0}
 }
 
+func (r *reader) warnOfUser() {
+	if o := r.last("user"); o.isSet() {
+		r.warn(o, "meshd does not change to this user", "the unit of meshd limits the privileges of the process instead")
+	}
+}
+
 // readClients reads the options that apply to all clients, and the location of the client-config-dir.
 // It keeps the options user and group only so that CheckHost can tell which files of clients OpenVPN can read.
 func (r *reader) readClients() {
@@ -270,9 +284,7 @@ func (r *reader) readClients() {
 		s.MaxClients = openvpn.MaxClients
 		r.warn(limit, fmt.Sprintf("meshd serves at most %d clients at once", s.MaxClients), "")
 	}
-	if o := r.last("user"); o.isSet() {
-		r.warn(o, "meshd does not change to this user", "the unit of meshd limits the privileges of the process instead")
-	}
+	r.warnOfUser()
 	s.clientDir = clientDir{exclusive: r.has("ccd-exclusive"), user: r.last("user").arg(0), group: r.last("group").arg(0)}
 	if o := r.last("client-config-dir"); o.isSet() {
 		s.clientDir.path, s.clientDir.base = r.pathAfterChroot(o)

@@ -1,6 +1,6 @@
 // Package serverconf lets meshd replace an OpenVPN server without any change at the server's clients. It reads the files
 // of the server as OpenVPN 2.4 to 2.7 does, and writes the files that the server writes. It refuses each option whose
-// effect meshd cannot reproduce.
+// effect meshd cannot reproduce. With [Source.Tunnel], it does the same for one end of a point-to-point tunnel.
 //
 // [Read] reads the options, [Server.Client] reads a file of the client-config-dir, and [Find] finds the command line.
 // The comments name the functions of OpenVPN that a rule comes from.
@@ -48,7 +48,7 @@ const (
 // Errors of a command that imports a server.
 var (
 	ErrNoServer = errors.New("no OpenVPN server to import")
-	ErrRefused  = errors.New("meshd cannot replace this server")
+	ErrRefused  = errors.New("meshd cannot replace this OpenVPN process")
 )
 
 // DefaultVersion applies where the version is unknown.
@@ -64,11 +64,14 @@ type Source struct {
 	// Before and After are the options of the command line around --config, each in the syntax of a line of the file.
 	Before, After []string
 	Version       Version
+	// Tunnel says that the options are those of one end of a point-to-point tunnel.
+	Tunnel bool
 }
 
 // Server is the configuration that results from the options. It has no secrets and no line numbers, so two equal values
 // describe servers that behave alike.
 type Server struct {
+	Tunnel    *Tunnel // nil for a server with many clients
 	Version   Version
 	Transport openvpn.Transport
 	Listen    netip.AddrPort // an invalid address means every address
@@ -141,6 +144,9 @@ func Read(source Source) Report {
 // Parse is Read with the text of source.File.
 func Parse(source Source, text []byte) Report {
 	r := newReader(source.File, filepath.Dir(source.File), source.Version)
+	if source.Tunnel {
+		r.server.Tunnel = new(Tunnel)
+	}
 	r.addLines(source.Before)
 	r.addText(source.File, string(text))
 	r.addLines(source.After)

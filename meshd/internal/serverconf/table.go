@@ -1,6 +1,7 @@
 package serverconf
 
 import (
+	"slices"
 	"strings"
 	"sync"
 )
@@ -113,8 +114,33 @@ var rules = []rule{
 	},
 }
 
-// ruleOf returns the rules by option name.
-var ruleOf = sync.OnceValue(func() map[string]*rule {
+// tunnelRules has the options whose rule differs for the end of a point-to-point tunnel.
+var tunnelRules = []rule{
+	{supported: true, names: "client explicit-exit-notify float nobind pull route-nopull tls-client tls-server"},
+	{supported: true, least: 1, names: "peer-fingerprint remote rport secret"},
+	{names: "status-version"},
+	{names: "status", warning: "meshd does not write this file for a tunnel", fix: "read meshd status --json"},
+	{
+		names: "ccd-exclusive client-config-dir client-to-client duplicate-cn ifconfig-ipv6-pool ifconfig-pool ifconfig-pool-linear " +
+			"ifconfig-pool-persist max-clients server server-ipv6 tls-crypt-v2",
+		refusal: "the option is for a server with many clients",
+	},
+	{names: "auth-token auth-token-user auth-user-pass static-challenge", refusal: "meshd sends no passwords"},
+	{
+		names:   "connection http-proxy http-proxy-option http-proxy-override http-proxy-user-pass proto-force socks-proxy",
+		refusal: "meshd contacts one address of the peer, without a proxy",
+	},
+	{names: "pull-filter", refusal: "meshd applies all routes that the peer pushes, or none", fix: "use route-nopull and route"},
+}
+
+// ruleOf and tunnelRuleOf return the rules by option name.
+var (
+	ruleOf       = sync.OnceValue(func() map[string]*rule { return byName(rules) })
+	tunnelRuleOf = sync.OnceValue(func() map[string]*rule { return byName(slices.Concat(rules, tunnelRules)) })
+)
+
+// byName indexes rules. A later rule for a name replaces an earlier one.
+func byName(rules []rule) map[string]*rule {
 	all := make(map[string]*rule)
 	for i := range rules {
 		for name := range strings.FieldsSeq(rules[i].names) {
@@ -122,10 +148,11 @@ var ruleOf = sync.OnceValue(func() map[string]*rule {
 		}
 	}
 	return all
-})
+}
 
-// hasNoEffect reports whether meshd ignores an option, with or without a warning. It is false for an unknown option.
+// hasNoEffect reports whether meshd ignores an option in servers and in tunnels, with or without a warning.
+// It is false for an unknown option.
 func hasNoEffect(name string) bool {
-	r := ruleOf()[name]
-	return r != nil && !r.supported && r.refusal == ""
+	ignores := func(r *rule) bool { return r != nil && !r.supported && r.refusal == "" }
+	return ignores(ruleOf()[name]) && ignores(tunnelRuleOf()[name])
 }

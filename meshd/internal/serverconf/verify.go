@@ -22,9 +22,9 @@ type peerChecks struct {
 	// keyUsages are the masks of remote-cert-ku, with the bits in the order of the certificate's encoding.
 	// The certificate must have all bits of one mask.
 	keyUsages  []uint8
-	clientAuth bool   // remote-cert-eku: the certificate needs the extended key usage clientAuth
-	minRSABits int    // tls-cert-profile: the smallest RSA key in the chain
-	revokedDir string // "crl-verify DIR dir": a directory with a file for each revoked serial number
+	usage      x509.ExtKeyUsage // remote-cert-eku: the extended key usage that the certificate needs; zero demands none
+	minRSABits int              // tls-cert-profile: the smallest RSA key in the chain
+	revokedDir string           // "crl-verify DIR dir": a directory with a file for each revoked serial number
 }
 
 // readPeerChecks reads the options that restrict the certificates of clients. Verify applies them.
@@ -32,8 +32,15 @@ func (r *reader) readPeerChecks() {
 	p := &r.server.peers
 	r.allowOnly("verify-client-cert", "require")
 	r.allowOnly("ns-cert-type", "client") // the TLS library of OpenVPN checks that purpose anyway
-	r.allowOnly("remote-cert-tls", "client")
-	r.allowOnly("remote-cert-eku", "TLS Web Client Authentication", "1.3.6.1.5.5.7.3.2")
+	usage := x509.ExtKeyUsageClientAuth
+	if t := r.server.Tunnel; t != nil && t.Role == openvpn.TLSClient {
+		usage = x509.ExtKeyUsageServerAuth
+		r.allowOnly("remote-cert-tls", "server")
+		r.allowOnly("remote-cert-eku", "TLS Web Server Authentication", "1.3.6.1.5.5.7.3.1")
+	} else {
+		r.allowOnly("remote-cert-tls", "client")
+		r.allowOnly("remote-cert-eku", "TLS Web Client Authentication", "1.3.6.1.5.5.7.3.2")
+	}
 	if o := r.last("tls-cert-profile"); o.arg(0) == "insecure" {
 		r.refuse(o, "this profile admits certificates that are signed with SHA-1 or MD5, which meshd cannot verify",
 			"sign those certificates again with SHA-256 and remove the line")
@@ -44,7 +51,9 @@ func (r *reader) readPeerChecks() {
 		r.refuse(o, "meshd names a client only by its common name", "")
 	}
 	r.server.RemoteCertTLS = r.has("remote-cert-tls")
-	p.clientAuth = r.has("remote-cert-eku")
+	if r.has("remote-cert-eku") {
+		p.usage = usage
+	}
 	if r.last("tls-cert-profile").arg(0) == "preferred" {
 		p.minRSABits = 2048
 	}
@@ -84,7 +93,7 @@ func (s *Server) Verify(chain []*x509.Certificate) error {
 		return fmt.Errorf("verify-x509-name does not match %q", name)
 	case p.keyUsages != nil && !slices.ContainsFunc(p.keyUsages, hasUsage):
 		return errors.New("remote-cert-ku does not match the key usage")
-	case p.clientAuth && !slices.Contains(leaf.ExtKeyUsage, x509.ExtKeyUsageClientAuth):
+	case p.usage != 0 && !slices.Contains(leaf.ExtKeyUsage, p.usage):
 		return errors.New("remote-cert-eku does not match the extended key usage")
 	}
 	for _, c := range chain {
