@@ -7,7 +7,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
 )
 
-func TestOnlyRulesThatNameClientsFilterAHostTunnel(t *testing.T) {
+func TestEveryRuleFiltersAHostTunnel(t *testing.T) {
 	list := func(text string) []netip.Prefix { return []netip.Prefix{netip.MustParsePrefix(text)} }
 	m := &site.Model{Attachments: []site.Attachment{
 		{HostTunnel: &site.HostTunnel{Addresses: list("10.8.0.1/24")}, Certificates: map[string][]netip.Prefix{"bob": list("10.8.0.3/32")}},
@@ -19,10 +19,10 @@ func TestOnlyRulesThatNameClientsFilterAHostTunnel(t *testing.T) {
 		acl, from, to string
 		allowed       bool
 	}{
-		{"deny from any to any", anna, lan, true},
-		{"deny from any to any", lan, anna, true},
-		{"deny from any to any", anna, bob, true},
-		{"deny from site:hq to 0.0.0.0/0", anna, lan, true},
+		{"deny from any to any", anna, lan, false},
+		{"deny from any to any", lan, anna, false},
+		{"deny from any to any", anna, bob, false},
+		{"deny from site:hq to 0.0.0.0/0", anna, lan, false},
 		{"deny from any to any", phone, lan, false},
 		{"deny from any to any", lan, phone, false},
 		{"deny from any to any", anna, phone, false},
@@ -46,16 +46,16 @@ func TestOnlyRulesThatNameClientsFilterAHostTunnel(t *testing.T) {
 
 func TestScopeOfABuiltInRuleDecidesForAHostTunnel(t *testing.T) {
 	subnet := netip.MustParsePrefix("10.8.0.0/24")
-	self := Member{HostTunnels: HostTunnels{[]netip.Prefix{subnet}, []netip.Prefix{netip.MustParsePrefix("10.66.0.7/32")}}}
+	self := Member{HostTunnels: HostTunnels{true, []netip.Prefix{netip.MustParsePrefix("10.66.0.7/32")}}}
 	const client, phone, server = "10.8.0.2", "10.66.0.7", "10.8.0.1"
 	for _, tt := range []struct {
 		rule    Rule
 		from    string
 		allowed bool
 	}{
-		{Rule{HostTunnels: EvenUnnamed}, client, false},
-		{Rule{HostTunnels: OnlyForwarded, To: Who{Prefix: subnet}}, client, true},
-		{Rule{HostTunnels: OnlyForwarded, To: Who{Prefix: subnet}}, phone, false},
+		{Rule{}, client, false},
+		{Rule{OnlyForwarded: true, To: Who{Prefix: subnet}}, client, true},
+		{Rule{OnlyForwarded: true, To: Who{Prefix: subnet}}, phone, false},
 	} {
 		flow := Flow{From: netip.MustParseAddr(tt.from), To: netip.MustParseAddr(server)}
 		if got := At(self, []Rule{tt.rule}, nil).Inside().Admits(flow); got != tt.allowed {

@@ -119,7 +119,7 @@ type Rule struct {
 	NewOnly   bool   // the rule does not apply to established connections
 	Outbound  bool   // the gateway of the source applies the rule to connections to other organisations
 
-	HostTunnels TunnelScope // IfNamed, except in built-in rules
+	OnlyForwarded bool // within the site, this built-in rule of an exit spares the peers behind host tunnels
 
 	// siteOnly limits a deny rule for the site of an exit to the site itself. Otherwise such a rule also denies the
 	// internet behind that exit; see Member.rulesOf.

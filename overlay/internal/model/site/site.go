@@ -73,8 +73,7 @@ type Attachment struct {
 	Certificates map[string][]netip.Prefix
 
 	// HostTunnel, if not nil, leaves the packets of the interface to the routes, the firewall and the NAT of the host.
-	// The mesh then filters only the packets that enter or leave the overlay, and applies the deny rules that name an
-	// address or a certificate behind the interface.
+	// The mesh then filters only the packets that enter or leave the overlay, and applies the deny rules of the ACL.
 	// Prefixes are not routed in this mode. They say which addresses behind the interface belong to the mesh, and without
 	// them no packet passes between the interface and the overlay.
 	// ClampMTU, Peers and PeerSources must be zero.

@@ -147,13 +147,13 @@ func (s *Store) SignedRules() []policy.Rule {
 		return have.Rules
 	case have.lost.Stamp != trust.PolicyStamp{}, errors.Is(err, errPolicyDamaged):
 		// A Rule denies unless Allow is set, and its zero fields match any inbound connection. DNS needs a rule of its own.
-		denials := []policy.Rule{{Text: Pending, HostTunnels: policy.EvenUnnamed}, {Text: Pending, To: policy.Who{DNS: true}}}
+		denials := []policy.Rule{{Text: Pending}, {Text: Pending, To: policy.Who{DNS: true}}}
 		if !have.lost.AllowsOutbound {
 			denials = append(denials, policy.Rule{Text: Pending, Outbound: true})
 		}
 		return denials
 	}
-	pending := []policy.Rule{{Text: Pending, NewOnly: true, HostTunnels: policy.EvenUnnamed}}
+	pending := []policy.Rule{{Text: Pending, NewOnly: true}}
 	if have.Raw == nil && !errors.Is(err, errNoOwnGateway) { // The missing policy may have outbound rules.
 		pending = append(pending, policy.Rule{Text: Pending, NewOnly: true, Outbound: true})
 	}
