@@ -88,8 +88,8 @@ func newRouters(t *testing.T) *routers {
 	w.shell(1, `cd %s; for k in 12 13 23; do openvpn --genkey secret $k.secret; done
 		new='openssl req -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes'
 		$new -x509 -subj /CN=ca -keyout ca.key -out ca.crt
-		for n in 1 2 3; do $new -x509 -CA ca.crt -CAkey ca.key -addext basicConstraints=CA:FALSE -subj /CN=r$n -keyout $n.key -out $n.crt; done`,
-		keys)
+		for n in 1 2 3; do $new -x509 -CA ca.crt -CAkey ca.key -addext basicConstraints=CA:FALSE \
+			-subj /CN=r$n -keyout $n.key -out $n.crt; done`, keys)
 	for _, n := range routerNumbers {
 		w.shell(n, `mkdir -p etc/openvpn; cp %s/* etc/openvpn; ip route add default dev eth0
 			sysctl -w net.ipv4.conf.all.rp_filter=0 net.ipv4.conf.default.rp_filter=0`, keys)
@@ -105,8 +105,10 @@ func (w *routers) filter(n int) {
 	o := otherRouters(n)
 	w.shell(n, `nft 'table ip site {
 		counter clear {}
-		chain forward { type filter hook forward priority 0; iifname { vtun%[1]d, pm0 } ip saddr 192.168.%[1]d.2 udp dport %[4]d drop; }
-		chain translate { type nat hook prerouting priority -100; iifname { vtun%[2]d, pm0 } ip saddr 192.168.%[2]d.2 udp dport %[5]d dnat to 192.168.%[3]d.2:%[6]d; }
+		chain forward { type filter hook forward priority 0;
+			iifname { vtun%[1]d, pm0 } ip saddr 192.168.%[1]d.2 udp dport %[4]d drop; }
+		chain translate { type nat hook prerouting priority -100;
+			iifname { vtun%[2]d, pm0 } ip saddr 192.168.%[2]d.2 udp dport %[5]d dnat to 192.168.%[3]d.2:%[6]d; }
 		chain leave { type filter hook postrouting priority 500; oifname eth0 ip daddr 192.168.0.0/16 counter name clear; }
 		chain line { type filter hook input priority -10; }
 	}'`, o[0], o[1], n, closedPort, translatedPort, openPort)
@@ -290,7 +292,8 @@ func (w *routers) startRouting(n int, routing string) {
 		w.shell(n, `vtysh -c configure -c 'router ospf' -c 'ospf router-id 0.0.0.%d' -c 'timers throttle lsa all 100' \
 			-c 'timers lsa min-arrival 50' -c 'interface eth1' -c 'ip ospf area 0' -c 'ip ospf passive'`, n)
 		for _, peer := range otherRouters(n) {
-			w.shell(n, "vtysh -c configure -c 'interface vtun%d' -c 'ip ospf hello-interval 1' -c 'ip ospf dead-interval 6'", peer)
+			w.shell(n, `vtysh -c configure -c 'interface vtun%d' -c 'ip ospf hello-interval 1' -c 'ip ospf dead-interval 6' \
+				-c 'ip ospf retransmit-interval 1'`, peer)
 		}
 	}
 	w.follow(n, "Roll back", routing)
