@@ -2,7 +2,6 @@ package openvpn
 
 import (
 	"context"
-	"crypto/tls"
 	"crypto/x509"
 	"errors"
 	"fmt"
@@ -198,7 +197,7 @@ func TestCertificateCannotChangeWithinASession(t *testing.T) {
 	withServer(t, func(c *ServerConfig) { c.TLS.RenegInterval = time.Minute }, func(_ *testing.T, m *memServer) {
 		channel := m.connect(m.issue("anna")).link.Load().channel.(*tlsChannel)
 		channel.mu.Lock()
-		channel.negotiator.(pointToPoint).tls.Certificates = []tls.Certificate{m.issue("ben").chain()}
+		channel.cfg.Certificate = m.issue("ben").chain()
 		channel.mu.Unlock()
 		time.Sleep(time.Minute + 2*time.Second)
 		m.wantEvent(ClientDisconnected, "has changed")

@@ -124,10 +124,10 @@ func forwardingEffects(root fs.FS, o *conf.OpenVPN, attachments []attach.Status)
 	return lines
 }
 
-// checkServerGrants returns an error if a server that reads a server.conf would announce a prefix that is not granted.
+// checkServerGrants returns an error if a server or a tunnel in place would announce a prefix that is not granted.
 // The running gateway would refuse to reload such a file.
 func checkServerGrants(ctx context.Context, client *ctl.Client, file string, c *conf.Config) error {
-	if !slices.ContainsFunc(c.OpenVPN, func(o conf.OpenVPN) bool { return o.InPlace() }) {
+	if !slices.ContainsFunc(c.OpenVPN, func(o conf.OpenVPN) bool { return o.Original() != nil }) {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
@@ -145,9 +145,13 @@ func checkServerGrants(ctx context.Context, client *ctl.Client, file string, c *
 func ungrantedServers(file string, c *conf.Config, self core.SelfStatus) (faults conf.Faults) {
 	for _, o := range c.OpenVPN {
 		for _, p := range o.Prefixes {
-			if o.InPlace() && !conf.Covers(self.Granted, p) {
-				problem := fmt.Sprintf("OpenVPN server %s would announce %v, which is not granted to this gateway; "+
-					"on an issuer: meshd grants add %s %[2]v", o.Name, p, self.Gateway)
+			if o.Original() != nil && !conf.Covers(self.Granted, p) {
+				kind := "server"
+				if o.End != nil {
+					kind = "tunnel"
+				}
+				problem := fmt.Sprintf("OpenVPN %s %s would announce %v, which is not granted to this gateway; "+
+					"on an issuer: meshd grants add %s %[3]v", kind, o.Name, p, self.Gateway)
 				faults = append(faults, conf.Fault{File: file, Problem: problem})
 			}
 		}

@@ -89,7 +89,8 @@ func (im *serverImport) readRouter(file, text string) error {
 	im.result.Missing = append(im.result.Missing, router.Missing...)
 	for _, s := range router.Servers {
 		source := serverconf.Source{File: s.File, Version: s.Version}
-		im.entries = append(im.entries, serverEntry{OpenVPN: conf.OpenVPN{Name: s.Name, Server: &conf.Server{Original: conf.Original{Source: source}}}})
+		server := &conf.Server{Original: conf.Original{Source: source}}
+		im.entries = append(im.entries, serverEntry{OpenVPN: conf.OpenVPN{Name: s.Name, Server: server}})
 	}
 	return nil
 }
