@@ -21,7 +21,7 @@ type Routing struct {
 	// Priority is Route.Priority of the learned routes.
 	Priority uint16
 	// Distance is the top byte of the metric of the routes to other sites, which FRR takes as their administrative
-	// distance.
+	// distance. Zero means 125, so that the static and OSPF routes of FRR win.
 	Distance uint8
 }
 

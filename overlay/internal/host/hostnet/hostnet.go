@@ -85,7 +85,7 @@ import (
 // 84, 99, 186–189, 192) nor by iproute2's rt_protos, nor by FRRouting (186–198).
 const RouteProtocol = 109
 
-// RouteMetric is the metric of all our routes, not counting Config.Distance. It is above the usual defaults: 0 for
+// RouteMetric is the metric of all our routes, not counting their distance (see Rank). It is above the usual defaults: 0 for
 // IPv4, 1024 for IPv6 (the kernel's IP6_RT_PRIO_USER), and 100 to 1024 from network managers. A route that an operator
 // adds therefore wins over ours.
 const RouteMetric = 2048
@@ -229,6 +229,8 @@ type Route struct {
 	Guest bool
 	// Export marks the route for redistribution by a routing daemon (docs/routing.md).
 	Export bool
+	// Rank decides the metric.
+	Rank Rank
 }
 
 // LANRoute is a prefix that is reached through a host of a LAN. The interface

@@ -25,9 +25,9 @@ func (h *Host) applyRoutes(l netlink.Link, wanted []Route) error {
 			errs = append(errs, &CollisionError{Prefix: r.Prefix, With: with})
 			continue
 		}
-		want = append(want, kernelRoute(l, r, overlayMetric(h.cfg.Distance)))
+		want = append(want, kernelRoute(l, r, facts.metricOf(r)))
 	}
-	_, err = h.syncRoutes(have, want, removeFirst)
+	_, err = h.syncRoutes(have, want, addFirst) // a prefix whose metric changes is never without a route
 	return errors.Join(append(errs, err)...)
 }
 

@@ -142,6 +142,7 @@ func (c *Reconciler) hostState(in engine.Inputs, want engine.Desired, model *sit
 		Overlay:   c.cfg.Self.Overlay,
 		MTU:       c.cfg.MTU,
 		Routes:    hostRoutes(want),
+		Silent:    silentRoutes(in, want),
 		Exported:  c.exported(model, want),
 		Announced: model.Self.Announced,
 		Address:   c.cfg.Self.Certificate().Address,
@@ -152,6 +153,16 @@ func (c *Reconciler) hostState(in engine.Inputs, want engine.Desired, model *sit
 		Expiries:  func() []fw.Expiry { return c.expiries(want) },
 		Held:      func() []netip.Prefix { return c.held(in, want) },
 	}
+}
+
+// silentRoutes returns the prefixes that are routed to a gateway which does not answer.
+func silentRoutes(in engine.Inputs, want engine.Desired) (prefixes []netip.Prefix) {
+	for _, r := range want.Routes {
+		if !in.Alive[r.Peer] {
+			prefixes = append(prefixes, r.Prefix)
+		}
+	}
+	return prefixes
 }
 
 // restrictFirst prepares the change to want, so that no packet passes which both the old and the new state deny.

@@ -102,6 +102,7 @@ type State struct {
 	Overlay   netip.Addr
 	MTU       int
 	Routes    []netip.Prefix       // routed into the overlay
+	Silent    []netip.Prefix       // the Routes whose gateway does not answer
 	Exported  []netip.Prefix       // the routed and attached prefixes that a routing daemon is to redistribute
 	Announced []netip.Prefix       // behind this gateway
 	ViaExit   []netip.Prefix       // what the device sends to the exit node now

@@ -269,13 +269,14 @@ func (h *kernel) apply(ctx context.Context, want State) error {
 		d.Addresses = append(d.Addresses, want.Address)
 		source6 = a
 	}
-	// A prefix gets no route if the kernel prefers the route of a routing daemon. Our route would not only lose against that
-	// route: FRRouting would also withdraw its own route because of ours.
-	routed := slices.DeleteFunc(slices.Clone(want.Routes), func(p netip.Prefix) bool {
-		_, daemonWins := inMesh.Preferred(p)
-		return daemonWins
-	})
-	d.Routes = overlayRoutes(want, routed, mapped.ToLAN(source4), mapped.ToLAN(source6), inMesh.IPv6)
+	// Our route stays beside the route of a routing daemon, so that FRRouting can compare their distances.
+	// It is not redistributed while the kernel prefers the other route.
+	daemonWins := func(p netip.Prefix) bool {
+		_, preferred := inMesh.Preferred(p)
+		return preferred
+	}
+	routed := slices.DeleteFunc(slices.Clone(want.Routes), daemonWins)
+	d.Routes = overlayRoutes(want, daemonWins, mapped.ToLAN(source4), mapped.ToLAN(source6), inMesh.IPv6)
 	for _, r := range slices.Concat(want.LAN, inSite.viaLAN) {
 		if r.Prefix.Addr().Is4() || inMesh.IPv6 {
 			d.LAN = append(d.LAN, r)
@@ -338,14 +339,18 @@ func (h *kernel) warnIfIPv6Off(hasIPv6 bool) {
 	})
 }
 
-// overlayRoutes returns the routes into the overlay for some prefixes of want.Routes. source4 and source6 are the source
+// overlayRoutes returns the routes into the overlay for want.Routes. source4 and source6 are the source
 // addresses of this host's own packets.
-func overlayRoutes(want State, prefixes []netip.Prefix, source4, source6 netip.Addr, hasIPv6 bool) (routes []hostnet.Route) {
+func overlayRoutes(want State, daemonWins func(netip.Prefix) bool, source4, source6 netip.Addr, hasIPv6 bool) (routes []hostnet.Route) {
 	exported := make(map[netip.Prefix]bool, len(want.Exported))
 	for _, p := range want.Exported {
-		exported[p] = true
+		exported[p] = !daemonWins(p)
 	}
-	for _, p := range prefixes {
+	silent := make(map[netip.Prefix]bool, len(want.Silent))
+	for _, p := range want.Silent {
+		silent[p] = true
+	}
+	for _, p := range want.Routes {
 		if p.Addr().Is6() && !hasIPv6 {
 			continue
 		}
@@ -353,7 +358,11 @@ func overlayRoutes(want State, prefixes []netip.Prefix, source4, source6 netip.A
 		if p.Addr().Is6() {
 			source = source6
 		}
-		routes = append(routes, hostnet.Route{Prefix: p, Source: source, MTU: want.RouteMTU[p], Export: exported[p]})
+		rank := hostnet.Yielding
+		if silent[p] { // any other route of the host takes over, and without one the packets still enter the overlay
+			rank = hostnet.LastResort
+		}
+		routes = append(routes, hostnet.Route{Prefix: p, Source: source, MTU: want.RouteMTU[p], Export: exported[p], Rank: rank})
 	}
 	return routes
 }
