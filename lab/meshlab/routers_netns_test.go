@@ -247,7 +247,10 @@ func (w *routers) follow(n int, heading, text string) {
 		command = routerInGuide.ReplaceAllStringFunc(command, func(s string) string {
 			return s[:len(s)-1] + fmt.Sprint(numbers[s[len(s)-1]-'1'])
 		})
-		command = strings.NewReplacer("/etc/", "/run/netlab/etc/", "meshd init", "meshd init --state "+w.StateDir(routerName(n))).Replace(command)
+		command = strings.ReplaceAll(command, "/etc/", "/run/netlab/etc/")
+		if strings.HasPrefix(command, "meshd init") || command == "meshd cleanup" {
+			command += " --state " + w.StateDir(routerName(n))
+		}
 		switch words := strings.Fields(command); words[0] {
 		case "systemctl":
 			w.systemctl(n, words[1], words[3:]...)
@@ -439,7 +442,11 @@ func migrateRouters(t *testing.T, seed int) (result migrationResult) {
 		planned("back to the tunnels", 1, func() { onEachRouter("Roll back"); awaitTunnels() })
 	}
 	for _, index := range slices.Backward(replaced) {
-		planned("rollback", index+1, func() { w.follow(index+1, "Roll back", "systemctl"); awaitTunnels() })
+		planned("rollback", index+1, func() {
+			w.follow(index+1, "Roll back", "meshd")
+			w.follow(index+1, "Roll back", "openvpn")
+			awaitTunnels()
+		})
 	}
 	for _, n := range routerNumbers {
 		packets, err := w.ResetCounter(t.Context(), routerName(n), "ip site clear")
@@ -470,7 +477,7 @@ func TestRoutersWithAnEndThatPulls(t *testing.T) {
 		w.systemctl(n, "disable", "openvpn@"+unit)
 		w.systemctl(n, "enable", "meshd")
 		w.awaitFlows(plain, plain)
-		w.systemctl(n, "disable", "meshd")
+		w.follow(n, "Roll back", "meshd")
 		w.systemctl(n, "enable", "openvpn@"+unit)
 		w.awaitFlows(plain, plain)
 	}
