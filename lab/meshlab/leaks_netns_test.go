@@ -5,6 +5,7 @@ package meshlab_test
 import (
 	"errors"
 	"fmt"
+	"net/netip"
 	"strings"
 	"syscall"
 	"testing"
@@ -176,4 +177,108 @@ func TestGatewayWithKeepHostEnforcesTheACL(t *testing.T) {
 	mustEnrol(t, lab, "lima", "lima", "192.168.2.0/24", "keepHost: true\nacl: [deny from any to any tcp 80]")
 	mustPrint(t, lab, "pc", " 0% packet loss", "ping -c1 -W1 192.168.1.5")
 	mustPrint(t, lab, "lima", "dport 80", "nft list chain inet planetmesh-pm0 judged")
+}
+
+// rentedServers has the hosts server and late, which have public addresses and a provider that counts and drops the packets for
+// private addresses. office has a public address too, announces a LAN, and has a container network. inside has only a private
+// address, in a network to which the provider's router leads.
+func rentedServers() netlab.Topology {
+	iface := func(network, name, addr string) netlab.Iface {
+		return netlab.Iface{Net: network, Name: name, Addrs: []netip.Prefix{netip.MustParsePrefix(addr)}}
+	}
+	var t netlab.Topology
+	for _, n := range [][2]string{
+		{"wan", "198.51.100.0/24"}, {"lan", "192.168.7.0/24"}, {"containers", "172.17.0.0/16"}, {"campus", "10.7.0.0/24"},
+	} {
+		t.Nets = append(t.Nets, netlab.Net{Name: n[0], Prefixes: []netip.Prefix{netip.MustParsePrefix(n[1])}})
+	}
+	provider := []netip.Addr{netip.MustParseAddr("198.51.100.254")}
+	t.Hosts = []netlab.HostSpec{
+		{Name: "server", Interfaces: []netlab.Iface{iface("wan", "eth0", "198.51.100.1/24")}, Gateways: provider},
+		{Name: "late", Interfaces: []netlab.Iface{iface("wan", "eth0", "198.51.100.2/24")}, Gateways: provider},
+		{Name: "office", Gateways: provider, Interfaces: []netlab.Iface{
+			iface("wan", "eth0", "198.51.100.3/24"), iface("lan", "eth1", "192.168.7.1/24"), iface("containers", "eth2", "172.17.0.1/16"),
+		}},
+		{
+			Name: "inside", Interfaces: []netlab.Iface{iface("campus", "eth0", "10.7.0.2/24")},
+			Gateways: []netip.Addr{netip.MustParseAddr("10.7.0.254")},
+		},
+		{
+			Name: "provider", Forward: true,
+			Interfaces: []netlab.Iface{iface("wan", "eth0", "198.51.100.254/24"), iface("campus", "eth1", "10.7.0.254/24")},
+			Firewall: `table inet provider {
+ counter private {}
+ chain prerouting {
+  type filter hook prerouting priority -300;
+  iifname eth0 ip daddr { 172.16.0.0/12, 192.168.0.0/16 } counter name private drop
+ }
+}
+`,
+		},
+	}
+	return t
+}
+
+// siteOn returns a gateway whose site has the name of its host.
+func siteOn(host, prefix string) meshlab.Gateway {
+	return meshlab.Gateway{Host: host, Site: host, Prefixes: []netip.Prefix{netip.MustParsePrefix(prefix)}}
+}
+
+func TestNoProbeForAPrivateAddressGoesToTheProvider(t *testing.T) {
+	t.Parallel()
+	for _, device := range []string{"tun", "netstack"} {
+		t.Run(device, func(t *testing.T) {
+			t.Parallel()
+			lab := newLab(t, rentedServers())
+			ctx := testwait.Context(t)
+			check := func(_ string, err error) {
+				t.Helper()
+				if err != nil {
+					t.Fatal(err)
+				}
+			}
+			run := func(host, config string) {
+				t.Helper()
+				check("", lab.World().Host(host).WriteFile("meshd.yaml", []byte(config), 0o600))
+				check("", lab.Run(ctx, host, "--config", lab.World().Host(host).Dir()+"/meshd.yaml"))
+			}
+			add := func(issuer, host, address string) {
+				t.Helper()
+				ticket, err := lab.Ticket(ctx, issuer, siteOn(host, address))
+				check("", err)
+				check(lab.Join(ctx, host, ticket))
+				run(host, "device: "+device+"\nrelay: off\n")
+			}
+			// The office's record and its tickets have an address in its own grant, and the address of the container network.
+			check(lab.Init(ctx, "acme", siteOn("office", "192.168.7.0/24")))
+			run("office", "relay: off\nendpoints: [192.168.7.1:17946, 172.17.0.1:17946, 198.51.100.3:17946]\n")
+			add("office", "server", "10.9.0.1/32")
+			add("office", "inside", "10.9.0.2/32") // the others reach it only by their default routes
+			add("office", "late", "10.9.0.3/32")
+			othersUp(t, lab, "office", "server", "inside", "late")
+			if packets, err := lab.ResetCounter(ctx, "provider", "inet provider private"); packets != 0 || err != nil {
+				t.Errorf("the provider got %d packets for private addresses: %v", packets, err)
+			}
+		})
+	}
+}
+
+func TestJoinSendsToAPrivateAddressOnlyAlongASpecificRoute(t *testing.T) {
+	t.Parallel()
+	lab := newLab(t, rentedServers())
+	ctx := testwait.Context(t)
+	if err := lab.Up(ctx, "acme", []meshlab.Gateway{siteOn("inside", "10.9.0.2/32")}); err != nil {
+		t.Fatal(err)
+	}
+	ticket, err := lab.Ticket(ctx, "inside", siteOn("server", "10.9.0.1/32"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := lab.Join(ctx, "server", ticket); err == nil || !strings.Contains(err.Error(), "public default route") {
+		t.Fatalf("a join by the default route: %v", err)
+	}
+	mustRun(t, lab, "server", "ip", "route", "add", "10.0.0.0/8", "via", "198.51.100.254")
+	if _, err := lab.Join(ctx, "server", ticket); err != nil {
+		t.Fatal(err)
+	}
 }

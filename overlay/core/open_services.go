@@ -70,6 +70,7 @@ func (m *Mesh) buildDiscovery(e events) {
 		PortMapping:   m.cfg.PortMapping == PortMappingAuto,
 		Map:           m.cfg.Map,
 		Virtual:       m.cfg.virtualUnderlay(),
+		HostSocket:    m.cfg.ListenPacket == nil,
 	})
 	m.uplinks = uplink.New(uplink.Config{
 		Report:    m.report,

@@ -73,6 +73,9 @@ func Join(ctx context.Context, store meshtypes.Store, t *trust.Ticket, opts mesh
 		return meshtypes.JoinResult{}, err
 	}
 	seeds, lookupErr := seedsFor(ctx, t, opts)
+	if len(seeds) == 0 && len(t.Seeds) > 0 {
+		return meshtypes.JoinResult{}, errors.Join(onlyPrivateError(t), lookupErr)
+	}
 	t = new(*t) // a parsed ticket is immutable
 	t.Seeds = seeds
 	reply, err := request(ctx, t, keys.Identity, opts)

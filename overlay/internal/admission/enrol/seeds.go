@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/discovery"
 	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
@@ -35,12 +36,22 @@ func seedsFor(ctx context.Context, t *trust.Ticket, opts meshtypes.JoinOptions) 
 		wg.Go(func() { found[n], errs[n] = lookUp(ctx, opts, name) })
 	}
 	wg.Wait()
-	for _, seed := range slices.Concat(append(found, t.Seeds, opts.Seeds)...) {
+	ofTicket := slices.DeleteFunc(slices.Clone(t.Seeds), func(seed netip.AddrPort) bool {
+		return opts.ListenPacket == nil && discovery.LeavesByPublicDefault(seed.Addr())
+	})
+	for _, seed := range slices.Concat(append(found, ofTicket, opts.Seeds)...) {
 		if !slices.Contains(seeds, seed) {
 			seeds = append(seeds, seed)
 		}
 	}
 	return seeds, errors.Join(errs...)
+}
+
+// onlyPrivateError is the error of a join for which seedsFor has left out all addresses of the ticket.
+func onlyPrivateError(t *trust.Ticket) error {
+	return fmt.Errorf("the ticket has only the private addresses %v, and this host would send to them by its public default route; "+
+		`add the address at which this host reaches the issuer to "seeds" of meshd.yaml, or to Config.Overlay.Seeds of a Go program: %w`,
+		t.Seeds, peers.ErrNoPath)
 }
 
 // lookUp resolves a seed of the form host:port to at most maxNameAddrs endpoints with global unicast or loopback addresses.

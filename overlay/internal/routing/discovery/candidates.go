@@ -43,7 +43,8 @@ func (s *Service) UpdateCandidates(r *record.Record) {
 // Allowed reports whether the prober may send to a candidate now.
 func (s *Service) Allowed(c path.Candidate) bool {
 	trusted := c.Source == path.Validated || c.Source == path.Configured
-	return s.rules().usable(c.Via.Addr(), trusted)
+	answersProbe := c.Source == path.Probed // the peer has just sent from there, so the route leads to the peer
+	return s.rules().usable(c.Via.Addr(), trusted) && (answersProbe || !s.leaks(c.Via.Addr()))
 }
 
 // Forget drops the private addresses that the rate limit has admitted for a peer that was removed.
@@ -54,7 +55,7 @@ func (s *Service) Forget(id trust.GatewayID) { s.private.Admit(id, nil, time.Now
 // local network.
 func (s *Service) admitted(r *record.Record) []netip.AddrPort {
 	rules := s.rules()
-	endpoints := s.EndpointsOf(r)
+	endpoints := slices.DeleteFunc(s.EndpointsOf(r), s.leaks)
 	private := slices.DeleteFunc(slices.Clone(endpoints), func(e netip.AddrPort) bool {
 		return !isPrivate(e.Addr()) || !rules.plausible(e, false)
 	})
@@ -135,7 +136,9 @@ func JoinPaths(ctx context.Context, seeds []netip.AddrPort, hostNetwork bool, tl
 
 // usable adds the NAT64 translations to some trusted addresses, and returns those to which packets may be sent.
 func (s *Service) usable(to []netip.AddrPort) []netip.AddrPort {
-	return slices.DeleteFunc(s.nat64.withTranslations(to), func(a netip.AddrPort) bool { return !s.rules().usable(a, true) })
+	return slices.DeleteFunc(s.nat64.withTranslations(to), func(a netip.AddrPort) bool {
+		return !s.rules().usable(a, true) || s.leaks(a) && !s.cfg.Peers.IsLiveEndpoint(a)
+	})
 }
 
 const (

@@ -74,6 +74,8 @@ type Config struct {
 	Map                      meshtypes.PrefixMap // the 1:1 NAT between LAN prefixes and the prefixes that the mesh sees
 	// Virtual is set if the program supplies the socket or the local addresses, so that the host's routes do not apply.
 	Virtual bool
+	// HostSocket says that the UDP port is a socket of the host, whose packets follow the host's routes.
+	HostSocket bool
 }
 
 // Service is the endpoint discovery of a gateway. Its Run methods are independent loops.
@@ -85,6 +87,7 @@ type Service struct {
 	nat64        nat64
 	mapper       *portmap.Mapper   // nil without port mapping
 	private      path.PrivateLimit // rate limit of the new private addresses of each peer
+	routes       routeCache
 	seedsChanged loop.Trigger
 	uplinks      string // the source addresses and default routes at the last CheckRoaming; used only there
 }

@@ -72,7 +72,7 @@ func (r rules) insideMesh(addr netip.Addr) bool {
 // otherPrivate are the prefixes with local meaning that netip.Addr.IsPrivate omits: CGNAT (RFC 6598), and NAT64,
 // which may translate to private IPv4 addresses (RFC 6052, RFC 8215).
 var otherPrivate = [...]netip.Prefix{
-	netip.MustParsePrefix("100.64.0.0/10"),
+	cgnat,
 	netip.MustParsePrefix("64:ff9b::/96"),
 	netip.MustParsePrefix("64:ff9b:1::/48"),
 }

@@ -1,0 +1,87 @@
+package discovery
+
+import (
+	"net/netip"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
+)
+
+// A host with a public address must not send packets for private addresses along its default route. They reach the provider,
+// which takes them for a network scan and may lock the server. A peer that such a route does lead to, as on a campus, probes
+// the public address of this host, and the source of that probe is then probed in return.
+
+// routeCacheLifetime is how long the result of a route lookup is reused. The prober asks before every probe.
+const routeCacheLifetime = 2 * time.Second
+
+// cgnat is the shared address space of RFC 6598.
+var cgnat = netip.MustParsePrefix("100.64.0.0/10")
+
+// isUnroutable reports whether the internet has no route to an address. Unlike isPrivate, it is false for NAT64 addresses.
+func isUnroutable(a netip.Addr) bool {
+	return a.IsPrivate() || a.IsLinkLocalUnicast() || cgnat.Contains(a)
+}
+
+// hasPublicDefault reports whether the default route for the family of a has a public source address.
+func hasPublicDefault(a netip.Addr) bool {
+	outside := hostnet.Outside[slices.IndexFunc(hostnet.Outside[:], func(o netip.Addr) bool { return o.Is4() == a.Is4() })]
+	return hasPublicSource(outside)
+}
+
+// hasPublicSource reports whether this host has a route to an address, and sends there from a public address.
+func hasPublicSource(to netip.Addr) bool {
+	return slices.ContainsFunc(sourcesTo(to), func(source netip.Addr) bool {
+		return source.IsGlobalUnicast() && !isUnroutable(source) && !clat.Contains(source)
+	})
+}
+
+// clat has the addresses from which a host of an IPv6-only network sends IPv4 packets to its translator (RFC 7335).
+var clat = netip.MustParsePrefix("192.0.0.0/29")
+
+// LeavesByPublicDefault reports whether a is a private address to which this host would send by a public default route.
+func LeavesByPublicDefault(a netip.Addr) bool {
+	a = a.Unmap()
+	return isUnroutable(a) && hasPublicSource(a) && !hostnet.HasSpecificRoute(a)
+}
+
+// routeCache has the recent results of Service.lookUpLeak. The zero value is empty.
+type routeCache struct {
+	mu    sync.Mutex
+	began time.Time
+	leaks map[netip.Addr]bool
+}
+
+func (c *routeCache) get(a netip.Addr, lookUp func(netip.Addr) bool) bool {
+	c.mu.Lock()
+	if time.Since(c.began) > routeCacheLifetime {
+		c.began, c.leaks = time.Now(), make(map[netip.Addr]bool)
+	}
+	leaks, known := c.leaks[a]
+	c.mu.Unlock()
+	if !known {
+		leaks = lookUp(a)
+		c.mu.Lock()
+		c.leaks[a] = leaks
+		c.mu.Unlock()
+	}
+	return leaks
+}
+
+// leaks reports whether packets to e would leave by a public default route although e is private. A seed that the operator
+// has configured is exempt.
+func (s *Service) leaks(e netip.AddrPort) bool {
+	a := e.Addr().Unmap()
+	return s.cfg.HostSocket && isUnroutable(a) && s.routes.get(a, s.lookUpLeak) && !slices.Contains(s.ConfiguredSeeds(), e)
+}
+
+func (s *Service) lookUpLeak(a netip.Addr) bool {
+	if !s.cfg.Host.Managed() || !s.InsideMesh(a) && !s.cfg.Registry.OnceGranted(a) {
+		return LeavesByPublicDefault(a)
+	}
+	// The kernel would answer with the mesh's own route. A bypass route copies the route that the host has without the mesh.
+	hasRoute := s.cfg.Host.OnLink(a) || len(s.cfg.Host.Facts().SummaryRoutes(cidr.Host(a))) > 0
+	return !hasRoute && hasPublicDefault(a)
+}
