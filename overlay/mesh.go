@@ -68,6 +68,16 @@ func (m *Mesh) Status() Status { return statusOf(m.core().Status()) }
 // Self returns Status().Self without Shaping and Queue, and without the cost of describing every peer and route.
 func (m *Mesh) Self() SelfStatus { return m.core().Self() }
 
+// Peers returns the other members of a site of this organisation, or of all its sites if site is empty. It includes the
+// members that are down, and no leaves. Without an error, the list is complete. The error is [ErrNoPath] if no other member has
+// answered since the start, and [ErrUnsupported] on a leaf and for a site of leaves.
+func (m *Mesh) Peers(ctx context.Context, site string) ([]Peer, error) {
+	return m.core().Peers(ctx, site)
+}
+
+// AsPeer returns this gateway as its peers list it.
+func (m *Mesh) AsPeer() Peer { return m.core().AsPeer() }
+
 // Watch returns the events from now on. The channel is closed when ctx or the mesh ends. A reader that falls 256 events
 // behind loses events.
 func (m *Mesh) Watch(ctx context.Context) <-chan Event { return m.core().Watch(ctx) }

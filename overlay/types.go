@@ -192,6 +192,9 @@ type QueueStatus = core.QueueStatus
 // PeerStatus describes another gateway; see [core.PeerStatus].
 type PeerStatus = core.PeerStatus
 
+// Peer is a member of this gateway's organisation; see [core.Peer].
+type Peer = core.Peer
+
 // PeerState says whether a peer is up; see [core.PeerState].
 type PeerState = core.PeerState
 

@@ -27,7 +27,7 @@ func TestReplicaAnswersAndStops(t *testing.T) {
 			host := network.Host(overlaytest.Underlay(i))
 			return meshnet.Config{Ticket: ticket, Overlay: overlay.Config{ListenPacket: host.ListenPacket, LocalAddrs: host.Addrs}}
 		}
-		issuer, _, err := meshnet.Found(t.Context(), config(0, ""), overlay.InitRequest{Mesh: "example", Site: "hq"})
+		issuer, _, err := meshnet.Create(t.Context(), config(0, ""), "example", "hq")
 		check(err)
 		defer issuer.Close()
 		ticket, err := issuer.Mesh().Ticket(overlay.TicketRequest{Site: "web", Uses: overlay.UnlimitedUses, Ephemeral: true})

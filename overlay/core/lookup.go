@@ -16,6 +16,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/leaves"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/introduce"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/names"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 )
 
 // This file turns the host of a dial into reachable addresses. A host is an IP address, the name of a gateway or a site,
@@ -36,7 +37,7 @@ const (
 )
 
 // Lookup returns one address of a host: the overlay address of a gateway, or of the first gateway of a site that is
-// up. Resolver returns all addresses. Lookup waits for the gateway as a dial does, and needs no network stack.
+// up. Resolver returns all addresses. Lookup waits as Resolver does, and needs no network stack.
 //
 // Case and a final dot do not matter. If several organisations use a name, this gateway's organisation comes first.
 // A name that one organisation has used does not resolve to another organisation for 31 days.
@@ -44,7 +45,7 @@ const (
 //
 // The error is an *UnreachableError or ErrClosed.
 func (m *Mesh) Lookup(ctx context.Context, host string) (netip.Addr, error) {
-	addrs, err := m.resolve(ctx, dialQuery(host))
+	addrs, err := m.resolve(ctx, lookupQuery(host))
 	if err != nil {
 		return netip.Addr{}, err
 	}
@@ -66,6 +67,7 @@ type query struct {
 	network            string // a final 4 or 6 selects the address family
 	dialTimeouts       bool   // the timeouts of a dial apply; otherwise only the context ends the wait
 	randomOrder        bool   // replicas (see addressesOf) and published addresses come in random order, to spread the load
+	wholeSite          bool   // the lookup of a site waits for all its members, and not only for the first that answers
 	includeUnreachable bool   // the result includes the addresses of a published name that are not reachable
 
 	tried []netip.Addr // addresses that the dial has tried in vain; the lookup skips their members
@@ -74,6 +76,13 @@ type query struct {
 
 // dialQuery returns a query with the timeouts of a dial, which start now.
 func dialQuery(host string) query { return query{host: host, dialTimeouts: true, began: time.Now()} }
+
+// lookupQuery is dialQuery for a program that gets the addresses, and may take them for all members of a site.
+func lookupQuery(host string) query {
+	q := dialQuery(host)
+	q.wholeSite = true
+	return q
+}
 
 // shuffled returns the query for a dial on a network, which spreads the load over the addresses.
 func (q query) shuffled(network string) query {
@@ -94,7 +103,18 @@ func (m *Mesh) resolve(ctx context.Context, q query) ([]netip.Addr, error) {
 		knowsMembers := m.knowsMembers()
 		found := m.lookupOnce(ctx, q)
 		if len(found.reached) > 0 {
-			return m.filterByFamily(q, found.reached)
+			wait, err := m.checkWholeSite(ctx, q, found.members, knowsMembers)
+			if err != nil {
+				return nil, err
+			}
+			if !wait {
+				return m.filterByFamily(q, found.reached)
+			}
+			loop.Sleep(ctx, probeInterval)
+			if err := m.errIfClosed(); err != nil {
+				return nil, err
+			}
+			continue
 		}
 		// The less likely the host is to become reachable, the sooner a dial gives up.
 		timeout := dialTimeout
@@ -134,6 +154,22 @@ func (m *Mesh) resolve(ctx context.Context, q query) ([]netip.Addr, error) {
 	}
 }
 
+// checkWholeSite decides on a lookup that has found an address among the known members of a name. The lookup must wait while
+// further members may answer in a moment. It fails if it would mistake this gateway for the whole site.
+func (m *Mesh) checkWholeSite(ctx context.Context, q query, members []*record.Record, knowsMembers bool) (wait bool, _ error) {
+	name := canonicalName(q.host)
+	if !q.wholeSite || !slices.ContainsFunc(members, func(r *record.Record) bool { return r.Chain.Certificate.Site == name }) {
+		return false, nil
+	}
+	wait = (!knowsMembers && m.leaves.JustStarted() || m.awaitsProbes(members)) && time.Since(q.began) < dialTimeout
+	alone := !slices.ContainsFunc(members, func(r *record.Record) bool { return r.ID != m.self.ID && m.isUp(r.ID) })
+	mayHaveReplicas := len(members) > 1 || m.registry.Len() <= 1
+	if wait && ctx.Err() != nil || !wait && !knowsMembers && alone && mayHaveReplicas {
+		return false, incompleteError(q.host, knowsMembers, ctx.Err())
+	}
+	return wait, nil
+}
+
 // dialGivesUp reports whether a query with the timeouts of a dial must stop waiting, because the timeout has passed or
 // because this gateway was revoked or replaced.
 func (m *Mesh) dialGivesUp(q query, timeout time.Duration) bool {
@@ -154,10 +190,11 @@ func (m *Mesh) knowsMembers() bool {
 
 // lookupResult is what is known about a host at one moment.
 type lookupResult struct {
-	reached []netip.Addr // the addresses of the host that are reachable
-	known   bool         // a member has the host, or may publish it
-	subject string       // what an error explains: the host, or the first address of a published name
-	err     error        // why the DNS lookup of a published name has failed
+	reached []netip.Addr     // the addresses of the host that are reachable
+	members []*record.Record // the known members, if the host is the name of a gateway or a site
+	known   bool             // a member has the host, or may publish it
+	subject string           // what an error explains: the host, or the first address of a published name
+	err     error            // why the DNS lookup of a published name has failed
 }
 
 // unresolvedError says why a host has no reachable address. cause is the error that ended the wait, or nil.
@@ -220,7 +257,7 @@ func (m *Mesh) lookupMembers(name string, members []*record.Record, q query) loo
 		members = slices.DeleteFunc(members, func(r *record.Record) bool { return !m.worthTrying(r, q.tried) })
 	}
 	m.replicas.Resolved(name, members) // if the members are replicas of one service, they are watched for failover
-	return lookupResult{subject: q.host, reached: m.addressesOf(members, q), known: len(members) > 0}
+	return lookupResult{subject: q.host, reached: m.addressesOf(members, q), members: members, known: len(members) > 0}
 }
 
 // isReachable reports whether packets get to addr: locally, through a working exit node, or through a live gateway.

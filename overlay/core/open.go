@@ -122,6 +122,7 @@ func (r *rollback) run(err error) error {
 func (m *Mesh) applyFirstState(ctx context.Context, previous *takeoverState) error {
 	m.warnOfDamage(state.Cache, state.Replicated, state.Local)
 	m.report.Acknowledge(m.cfg.Acknowledged)
+	m.membership.NoteEphemeral()
 	if err := m.acl.SetLocal(m.cfg.ACL); err != nil {
 		return err
 	}

@@ -22,9 +22,12 @@ type Resolver func(ctx context.Context, network, host string) ([]netip.Addr, err
 //     addresses (/32 and /128) that it announces.
 //   - A site has the addresses of its gateways. If all of them are such members, they are replicas and come in random order.
 //   - HOST.SITE.MESH.internal, or a name in a granted domain, has its published addresses, in random order within each family.
+//
+// The lookup of a site also waits for the first probes of all its members, for up to five seconds. It returns ErrNoPath
+// rather than this gateway alone, if the site may have further members and no member has answered since the start.
 func (m *Mesh) Resolver() Resolver {
 	return func(ctx context.Context, network, host string) ([]netip.Addr, error) {
-		return m.resolve(ctx, dialQuery(host).shuffled(network))
+		return m.resolve(ctx, lookupQuery(host).shuffled(network))
 	}
 }
 

@@ -64,23 +64,23 @@ func Example() {
 	// Output: hello from zurich
 }
 
-// An issuer makes a ticket for all replicas of a service, and cancels the ticket later.
+// An issuer makes a ticket for all copies of a job, and cancels the ticket later.
 func ExampleGateway_Ticket() {
 	mesh := newTestMesh()
 	defer mesh.close()
 	ticket := must(mesh.zurich.Ticket(meshnet.TicketRequest{
-		Site: "web", Uses: meshnet.UnlimitedUses, Ephemeral: true, TTL: 90 * 24 * time.Hour, // the default TTL is one day
+		Site: "job", Uses: meshnet.UnlimitedUses, Ephemeral: true, TTL: 90 * 24 * time.Hour, // the default TTL is one day
 	}))
 
-	replica := must(meshnet.Start(context.Background(), meshnet.Config{Ticket: ticket.Text(), Overlay: mesh.host()}))
-	fmt.Println("joined as", replica.Mesh().Self().Gateway)
-	check(replica.Close())
+	job := must(meshnet.Start(context.Background(), meshnet.Config{Ticket: ticket.Text(), Overlay: mesh.host()}))
+	fmt.Println("joined as", job.Self().Name)
+	check(job.Close())
 
-	must(must(mesh.zurich.Mesh().Issuer()).Cancel(ticket.ID()))
+	check(mesh.zurich.CancelTicket(ticket.ID()))
 	_, err := meshnet.Start(context.Background(), meshnet.Config{Ticket: ticket.Text(), Overlay: mesh.host()})
 	fmt.Println("refused:", errors.Is(err, meshnet.ErrTicketRefused))
 	// Output:
-	// joined as web-1
+	// joined as job-1
 	// refused: true
 }
 
@@ -149,7 +149,7 @@ func ExampleStart_ephemeral() {
 
 	for range 2 {
 		job := must(meshnet.Start(context.Background(), meshnet.Config{Ticket: ticket.Text(), Overlay: mesh.host()}))
-		fmt.Println(job.Mesh().Status().Self.Gateway, "has an address of the pool:", ticket.Pool().Contains(job.Addrs()[1]))
+		fmt.Println(job.Self().Name, "has an address of the pool:", ticket.Pool().Contains(job.Addrs()[1]))
 		check(job.Close()) // it leaves the mesh
 	}
 	// Output:
@@ -293,20 +293,36 @@ func ExampleGateway_WhoIs_lanHost() {
 	// true
 }
 
-// The mesh beneath reports peers as they come and go.
-func ExampleGateway_Mesh() {
+// A member lists the other members of a site.
+func ExampleGateway_Peers() {
 	mesh := newTestMesh()
 	defer mesh.close()
-	events := mesh.zurich.Mesh().Watch(context.Background())
+	lagos := mesh.join("lagos")
 
-	mesh.join("lagos")
-	for event := range events {
-		if event.Kind == overlay.EventPeerUp {
-			fmt.Println(event.Gateway, "is up")
+	for _, peer := range must(lagos.Peers(context.Background(), "zurich")) {
+		fmt.Println(lagos.Self().Name, "sees", peer.Name, peer.State)
+	}
+	// Output: gw-lagos sees gw-zurich up
+}
+
+// A member follows the members of a site as they come and go.
+func ExampleGateway_WatchPeers() {
+	mesh := newTestMesh()
+	defer mesh.close()
+
+	for peers, err := range mesh.zurich.WatchPeers(context.Background(), "lagos") {
+		check(err)
+		if len(peers) == 0 {
+			fmt.Println("lagos has no member")
+			mesh.join("lagos")
+		} else if peers[0].State == meshnet.PeerUp {
+			fmt.Println(peers[0].Name, "is up")
 			break
 		}
 	}
-	// Output: gw-lagos is up
+	// Output:
+	// lagos has no member
+	// gw-lagos is up
 }
 
 // A test in virtual time: the minutes until keep-alive ends a connection across a network partition pass without

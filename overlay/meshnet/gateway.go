@@ -109,14 +109,15 @@ func opError(op, network string, err error) error {
 func (g *Gateway) HTTPClient() *http.Client { return &http.Client{Transport: g.transport} }
 
 // Lookup returns one address of a host, for APIs that take no name. A host is a gateway's name or ID, a site's name
-// (its first gateway that is up), or an IP address in the mesh. DNS is never queried. It waits as a dial does; the
-// error matches [ErrNoPath], [ErrUnknownGateway] or [ErrClosed].
+// (its first gateway that is up), or an IP address in the mesh. DNS is never queried. It waits as
+// [Gateway.Resolver] does; the error matches [ErrNoPath], [ErrUnknownGateway] or [ErrClosed].
 func (g *Gateway) Lookup(ctx context.Context, host string) (netip.Addr, error) {
 	return withMesh(ctx, g, func(mesh *overlay.Mesh) (netip.Addr, error) { return mesh.Lookup(ctx, host) })
 }
 
 // Resolver returns all addresses of a host, in the order in which a dial tries them. It is for libraries such as pgx,
-// which look up a host before they call their dial function.
+// which look up a host before they call their dial function. It waits as a dial does, and the lookup of a site also waits
+// for the first probes of all its members. Members that are down are missing; [Gateway.Peers] lists them.
 func (g *Gateway) Resolver() overlay.Resolver {
 	return func(ctx context.Context, network, host string) ([]netip.Addr, error) {
 		return withMesh(ctx, g, func(mesh *overlay.Mesh) ([]netip.Addr, error) { return mesh.Resolver()(ctx, network, host) })

@@ -29,7 +29,7 @@ func TestShortJobRenewsItsCertificate(t *testing.T) {
 			return meshnet.Config{Overlay: c}
 		}
 		issuer, job := host(), host()
-		g, _, err := meshnet.Found(t.Context(), issuer, overlay.InitRequest{Mesh: "jobs", Site: "hq"})
+		g, _, err := meshnet.Create(t.Context(), issuer, "jobs", "hq")
 		check(err)
 		job.Ticket = must(g.Mesh().Ticket(overlay.TicketRequest{Site: "job"})).Text()
 		run := func(cfg meshnet.Config) time.Time {

@@ -1,6 +1,8 @@
 package meshnet
 
 import (
+	"context"
+
 	"github.com/planetmesh/planetmesh/overlay"
 	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
@@ -18,4 +20,26 @@ type TicketRequest = meshtypes.TicketRequest
 // The errors include [ErrNotIssuer] and [ErrTicketRequest].
 func (g *Gateway) Ticket(req TicketRequest) (overlay.Ticket, error) {
 	return g.Mesh().Ticket(req)
+}
+
+// CancelTicket invalidates a ticket on an issuer. id is the result of the ticket's method ID. The members of an ephemeral
+// ticket are revoked with it, and permanent members stay.
+//
+// The errors include [ErrNotIssuer], and [ErrTicketUsed] if a permanent member has spent the ticket's only use.
+func (g *Gateway) CancelTicket(id string) error {
+	issuer, err := g.Mesh().Issuer()
+	if err != nil {
+		return err
+	}
+	_, err = issuer.Cancel(id)
+	return err
+}
+
+// AddIssuer makes a permanent member an issuer, which renews certificates and makes tickets while the other issuers are
+// down. Call it on the member of [Create], which has the root CA key, while the named member is up. If that member is an
+// issuer already, nothing changes.
+//
+// The errors include [ErrNotIssuer] and [ErrUnknownGateway].
+func (g *Gateway) AddIssuer(ctx context.Context, name string) error {
+	return g.Mesh().Trust().AddIssuer(ctx, name)
 }

@@ -657,6 +657,11 @@ var (
 		cause: "The gateway cannot update its record, so its peers miss changes of routes and endpoints.",
 		fix:   "Remove the cause that the warning names, such as a full disk.",
 	})
+	Ephemeral = declare(certificateSubject, Check{
+		name:  "ephemeral",
+		cause: "This member is ephemeral, so it ends within 15 minutes if no issuer answers.",
+		fix:   "None is needed for a job or a client. Give a server a state directory and a ticket that is not ephemeral.",
+	})
 	Leave = declare(certificateSubject, Check{
 		name:  "leave",
 		cause: "This ephemeral member could not announce that it leaves.",

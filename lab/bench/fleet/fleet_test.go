@@ -130,7 +130,7 @@ func (f *fleet) startGateways(hosts []host) {
 		m, site := new(member), fmt.Sprint("site", i)
 		var err error
 		if i == 0 {
-			m.Gateway, _, err = meshnet.Found(f.t.Context(), m.config(h, core.DefaultPort, ""), core.InitRequest{Mesh: "lab", Site: site})
+			m.Gateway, _, err = meshnet.Create(f.t.Context(), m.config(h, core.DefaultPort, ""), "lab", site)
 		} else {
 			m.Gateway, err = meshnet.Start(f.t.Context(), m.config(h, core.DefaultPort, f.ticket(core.TicketRequest{Site: site, Relay: true})))
 		}

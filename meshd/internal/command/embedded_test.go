@@ -17,7 +17,7 @@ import (
 // until an interrupt closes the gateway.
 func embeddingProgram() {
 	loopback := core.Config{LocalAddrs: func() []netip.Addr { return []netip.Addr{netip.MustParseAddr("127.0.0.1")} }}
-	g, _, err := meshnet.Found(context.Background(), meshnet.Config{Overlay: loopback}, core.InitRequest{Mesh: "planet", Site: "hq"})
+	g, _, err := meshnet.Create(context.Background(), meshnet.Config{Overlay: loopback}, "planet", "hq")
 	if err != nil {
 		log.Fatal(err)
 	}

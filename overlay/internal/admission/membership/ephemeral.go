@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
+	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 )
 
@@ -28,6 +29,17 @@ func (s *Service) CheckEphemeral(excluded bool) error {
 		return fmt.Errorf("%w: no issuer has renewed its certificate, which ended %s", ErrEphemeralEnded, c.NotAfter.Format(time.RFC3339))
 	}
 	return nil
+}
+
+// NoteEphemeral tells the operator of an ephemeral member that the member depends on an issuer.
+func (s *Service) NoteEphemeral() {
+	if s.self.Certificate().Ephemeral {
+		s.report.Set(check.Ephemeral, finding.Finding{
+			Note:  true,
+			Cause: "this member is ephemeral and depends on an issuer: it ends within 15 minutes if no issuer answers, and cannot join then",
+			Fix:   "if it must outlast the issuers, give it a state directory and a ticket that is not ephemeral",
+		})
+	}
 }
 
 // expireLeases frees the leases, which are the names and addresses, of the ephemeral members that have stopped.

@@ -48,6 +48,9 @@ func (s *Service) Reachability(id trust.GatewayID) Reachability {
 	return Down
 }
 
+// JustStarted reports whether the replies to the first probes after the start may still be on their way.
+func (s *Service) JustStarted() bool { return time.Since(s.started) < attachTimeout }
+
 // choose returns a random sample of the members that were found for a target. The sample leaves out the replicas that
 // are down, unless all are down: the caller may reach a replica that this gateway does not reach.
 func (s *Service) choose(found []*record.Record, t target) []*record.Record {

@@ -22,17 +22,22 @@ import (
 //
 // Create returns the same errors as [Start]. The error is [ErrStateExists] if the state has another mesh name or site.
 func Create(ctx context.Context, cfg Config, mesh, site string, prefixes ...netip.Prefix) (_ *Gateway, recovery overlay.Secret, _ error) {
-	return Found(ctx, cfg, overlay.InitRequest{Mesh: mesh, Site: site, Prefixes: prefixes})
+	return create(ctx, cfg, overlay.InitRequest{Mesh: mesh, Site: site, Prefixes: prefixes})
 }
 
-// Found is [Create] with all settings of a new mesh. req needs Mesh and Site.
+// Found is [Create] with the arguments in a request. It remains because the test of an example of 0.6.0 calls it.
+//
+// Deprecated: Use [Create]. For the other fields of req, call [overlay.Init] and then [Start].
 func Found(ctx context.Context, cfg Config, req overlay.InitRequest) (_ *Gateway, recovery overlay.Secret, _ error) {
+	return create(ctx, cfg, req)
+}
+
+func create(ctx context.Context, cfg Config, req overlay.InitRequest) (_ *Gateway, recovery overlay.Secret, _ error) {
 	if cfg.Ticket != "" {
 		return nil, recovery, errors.New("meshnet: a new mesh takes no Config.Ticket; to join a mesh, call Start")
 	}
 	if req.Mesh == "" || req.Site == "" {
-		return nil, recovery, errors.New("meshnet: a new mesh needs its name and that of its first site; " +
-			"pass them to Create, or set InitRequest.Mesh and Site")
+		return nil, recovery, errors.New("meshnet: a new mesh needs its name and that of its first site")
 	}
 	c, err := cfg.overlay()
 	if err != nil {
