@@ -23,6 +23,7 @@ func (m *Mesh) buildTeardown() {
 	}
 	if stack := m.device.Netstack(); stack != nil {
 		cfg.Connections = stack
+		cfg.ResetWriters = stack.ResetWriters
 	} else if cfg.Forwards {
 		m.hostConnections = router.NewConnections(m.cfg.Interface, m.report)
 		cfg.Connections = m.hostConnections

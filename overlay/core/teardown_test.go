@@ -5,6 +5,7 @@ import (
 	"math/rand/v2"
 	"net"
 	"net/netip"
+	"slices"
 	"testing"
 	"time"
 
@@ -82,6 +83,47 @@ func TestConnectionsEndExactlyWithTheRunOfTheirProgram(t *testing.T) {
 					if got := ended(c); got != event.ends {
 						t.Errorf("the connection to %v has ended: %v, want %v", c.RemoteAddr(), got, event.ends)
 					}
+				}
+			})
+		})
+	}
+}
+
+// In a mesh of two, no member can confirm a death.
+func TestWriterToADeadMemberFailsWithinAMinute(t *testing.T) {
+	for _, tc := range []struct {
+		name           string
+		idle, outage   time.Duration // before the write, and of the other member
+		accepted, ends bool
+	}{
+		{name: "at once", outage: time.Hour, ends: true},
+		{name: "on an accepted connection", outage: time.Hour, accepted: true, ends: true},
+		{name: "after a pause", idle: 95 * time.Second, outage: time.Hour, ends: true},
+		{name: "in an outage of 40 s", outage: 40 * time.Second},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			withLeaves(t, 1, func(t *testing.T, w *leafMesh) {
+				other := w.program(0)
+				conns := w.bothDirections(w.gateways[0], other)
+				if tc.accepted {
+					slices.Reverse(conns)
+				}
+				writer, reader := conns[0], conns[1]
+				w.must(writer.SetDeadline(time.Time{}))
+				time.Sleep(time.Second)
+				w.network.Partition([]netip.Addr{other.host.Addr()})
+				defer time.AfterFunc(tc.outage, w.network.Heal).Stop()
+				time.Sleep(tc.idle)
+
+				var err error
+				for began := time.Now(); err == nil && time.Since(began) < time.Minute; time.Sleep(time.Second) {
+					_, err = writer.Write([]byte{1})
+				}
+				if (err != nil) != tc.ends {
+					t.Errorf("after a minute, the writer has the error %v", err)
+				}
+				if tc.idle == 0 && ended(reader) {
+					t.Error("a connection without unacknowledged data has ended")
 				}
 			})
 		})

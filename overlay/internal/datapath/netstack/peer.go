@@ -113,6 +113,15 @@ func (s *Stack) Reset(gone func(netip.Addr) bool) {
 	s.reset(func(_, remote netip.Addr) bool { return gone(remote) })
 }
 
+// ResetWriters is Reset for the connections that have written data which the peer has not acknowledged.
+func (s *Stack) ResetWriters(silent func(netip.Addr) bool) {
+	for c := range s.connections() {
+		if c.conn != nil && !c.conn.ended() && silent(c.remote.Addr()) && (c.conn.sending() || !c.conn.sendQueueBelow(1)) {
+			c.reset()
+		}
+	}
+}
+
 // Outbound returns the remote address of each TCP connection that the program has dialled, and that has not ended.
 func (s *Stack) Outbound() (remotes []netip.Addr) {
 	for c := range s.connections() {

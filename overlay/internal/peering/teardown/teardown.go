@@ -55,6 +55,8 @@ type Config struct {
 	// Forwards says that Connections are the conntrack entries of the kernel and of LAN hosts. Those connections outlast
 	// the runs of gateways. If Forwards is false, the connections are in this process.
 	Forwards bool
+	// ResetWriters ends the connections with some addresses that have unacknowledged data. It is nil with Forwards.
+	ResetWriters func(func(netip.Addr) bool)
 	// PortClosed reports whether a host answers a datagram with "port unreachable".
 	PortClosed func(context.Context, netip.AddrPort) bool
 }
@@ -183,10 +185,12 @@ func (s *Service) end(next outcome, members ...*record.Record) {
 // A connection between the hosts of two LANs depends on no run. So between two gateways with LANs, only the other
 // gateway's overlay address counts. In all other cases, each address of the member counts.
 func (s *Service) dependsOnRun(r *record.Record, addr netip.Addr) bool {
-	if s.cfg.Forwards && !site.PlacementOf(r).Standalone {
-		return addr == r.Overlay
-	}
-	return r.HasAddress(addr)
+	return r.HasAddress(addr) && (!s.cfg.Forwards || isOwnAddress(r, addr))
+}
+
+// isOwnAddress reports whether an address is that of a member itself, and not that of a host in its LAN.
+func isOwnAddress(r *record.Record, addr netip.Addr) bool {
+	return addr == r.Overlay || site.PlacementOf(r).Standalone && r.HasAddress(addr)
 }
 
 // hasSuccessor reports whether, after a run of r has ended, another member or a live later run of r announces an address.
