@@ -575,6 +575,8 @@ func (e events) attached() bool           { return e.m.leaves.Attached() }
 
 // From the sessions of leaves: leaves.Listener.
 
+func (e events) MayConnect(a, b *record.Record) bool { return e.m.acl.MayConnect(a, b) }
+
 func (e events) HomeAttached() { e.m.acl.Trigger() } // the new home gateway may have a newer ACL
 
 // Remotes returns the addresses with which the program has connections. If a connection uses the exit node, the result

@@ -163,3 +163,34 @@ func TestLeavesAreNotListedInPart(t *testing.T) {
 		}
 	})
 }
+
+// The ticket and the ACL are those of the guide.
+func TestClientLearnsOnlyOfTheClientsThatItMayReach(t *testing.T) {
+	const onlyTheServer = "allow from site:client to site:zurich tcp 80\ndeny from site:client to any\n"
+	for acl, mayReach := range map[string]bool{onlyTheServer: false, "allow from site:client to site:client tcp 9\n" + onlyTheServer: true} {
+		inVirtualTime(t, func(t *testing.T, mesh *testMesh) {
+			check(mesh.zurich.Mesh().Trust().SetPolicy(acl))
+			ticket := mesh.reusable(meshnet.TicketRequest{Site: "client", Leaf: true})
+			a, b := mesh.start(mesh.newMachine(ticket).Config), mesh.start(mesh.newMachine(ticket).Config)
+			time.Sleep(time.Minute)
+
+			other := b.Self()
+			for _, host := range []string{other.Name, other.ID.String(), other.Addrs[0].String()} {
+				if _, err := a.Lookup(t.Context(), host); errors.Is(err, meshnet.ErrUnknownGateway) == mayReach {
+					t.Errorf("the lookup of %s: %v", host, err)
+				}
+			}
+			addrs := must(a.Resolver().LookupHost(t.Context(), "client"))
+			if slices.Contains(addrs, other.Addrs[0].String()) != mayReach {
+				t.Errorf("the site has the addresses %v", addrs)
+			}
+			for _, g := range []*meshnet.Gateway{a, b} {
+				peers := g.Mesh().Status().Peers
+				if slices.ContainsFunc(peers, func(p overlay.PeerStatus) bool { return p.Site == "client" }) != mayReach {
+					t.Errorf("%s has the peers %+v", g.Self().Name, peers)
+				}
+			}
+			must(a.Lookup(t.Context(), "zurich"))
+		})
+	}
+}

@@ -49,6 +49,16 @@ func (s *Service) PermitsHost(from *record.Record, addr netip.Addr) bool {
 	return !filter.Denies() || filter.AllowsAny(sender.Prefixes, []netip.Prefix{host})
 }
 
+// MayConnect reports whether the signed ACL allows any flow between two other members, in either direction.
+func (s *Service) MayConnect(a, b *record.Record) bool {
+	allows := func(from, to *record.Record) bool {
+		sender, receiver := s.cfg.Policies.PolicyMember(s.member(from)), s.cfg.Policies.PolicyMember(s.member(to))
+		filter := policy.At(receiver, s.cfg.Policies.SignedRules(), []policy.Member{sender})
+		return !filter.Denies() || filter.AllowsAny(sender.Prefixes, receiver.Prefixes) || filter.AllowsPing(cidr.Host(from.Overlay), to.Overlay)
+	}
+	return allows(a, b) || allows(b, a)
+}
+
 // PermitsQuery reports whether the ACL allows a member to query the DNS servers of this site.
 func (s *Service) PermitsQuery(id trust.GatewayID) bool {
 	registry := s.cfg.Registry

@@ -39,6 +39,7 @@ func (*member) Trigger()                                 {}
 func (*member) PublishIfChanged() error                  { return nil }
 func (*member) SendGossip(trust.GatewayID, []byte) error { return nil }
 func (*member) Remotes() []netip.Addr                    { return nil }
+func (*member) MayConnect(_, _ *record.Record) bool      { return true }
 func (*member) HomeAttached()                            {}
 
 func asLeaf(c *trust.Certificate)      { c.Ephemeral, c.Leaf = true, true }

@@ -60,6 +60,8 @@ type Listener interface {
 	SendGossip(trust.GatewayID, []byte) error
 	// Remotes returns the addresses with which the program has TCP connections or connected UDP sockets.
 	Remotes() []netip.Addr
+	// MayConnect reports whether the signed ACL lets one of two members open any connection to the other.
+	MayConnect(a, b *record.Record) bool
 	// HomeAttached reports that a leaf has one more home gateway, which may have a newer ACL.
 	HomeAttached()
 }
