@@ -13,8 +13,9 @@
 //	})
 //
 // A planet file lists sites, the links between them, and a timeline of changes to those links. A member is one gateway
-// of the mesh, with its disk and its programs. The members of one site are its replicas. A run of a member lasts from
-// a start to the next crash or stop.
+// of the mesh, with its disk and its programs. A site of the file is the place of its members. Their site in the mesh has the
+// same name, unless [Options].Tickets gives them the ticket of your program, so that the replicas of one site can be in
+// several places. A run of a member lasts from a start to the next crash or stop.
 //
 // A crash cancels the context of the program, ends its sockets and loses what it has not flushed to its [Disk].
 // The next start calls the program again. examples/simulated-test is a replicated store with such a test.

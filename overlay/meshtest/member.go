@@ -10,6 +10,7 @@ import (
 	"runtime/debug"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay"
@@ -20,8 +21,8 @@ import (
 
 // Member is what a Program works with during one run, from a start until the next crash or stop.
 type Member struct {
-	// Name is the name of the member, and Site is the name of its site.
-	Name, Site string
+	// Name is the name of the member in the test, and Site is its site in the mesh. Place is its site in the planet file.
+	Name, Site, Place string
 	// Gateway has the sockets of this run.
 	Gateway *meshnet.Gateway
 	// Disk has the files that the earlier runs have left.
@@ -48,11 +49,13 @@ const returnTimeout = time.Minute
 
 // machine is the part of a member that survives crashes and stops: its host, its mesh state and its programs.
 type machine struct {
-	name, site string
-	host       *overlaytest.Host
-	store      *overlay.MemStore
-	programs   []Program
-	run        *run // the current run, or the last run if the member is not running
+	name, place string
+	request     meshnet.TicketRequest
+	ticket      string // empty for the founder
+	host        *overlaytest.Host
+	store       *overlay.MemStore
+	programs    []Program
+	run         *run // the current run, or the last run if the member is not running
 	// debounce is the gateway's pause before it applies changed peers and routes. It differs between members, so that
 	// their WireGuard handshakes never cross.
 	debounce time.Duration
@@ -67,14 +70,16 @@ type run struct {
 	running  bool
 	gateway  *meshnet.Gateway
 	disk     *Disk
-	inside   simhook.Inside
-	launch   func(Program)           // starts a Program in its own goroutine
-	cancel   context.CancelCauseFunc // cancels the context of the programs
-	returned []chan struct{}         // one for each Program; closed when the Program has returned
+	inside   atomic.Pointer[simhook.Inside] // replaced when an ephemeral member joins again
+	launch   func(Program)                  // starts a Program in its own goroutine
+	cancel   context.CancelCauseFunc        // cancels the context of the programs
+	returned []chan struct{}                // one for each Program; closed when the Program has returned
 }
 
-func newMachine(name, site string, host *overlaytest.Host) *machine {
-	return &machine{name: name, site: site, host: host, store: new(overlay.MemStore), run: &run{disk: newDisk(nil)}}
+func (r *run) mesh() simhook.Inside { return *r.inside.Load() }
+
+func newMachine(name, place string, host *overlaytest.Host) *machine {
+	return &machine{name: name, place: place, host: host, store: new(overlay.MemStore), run: &run{disk: newDisk(nil)}}
 }
 
 // shuffle orders the replicas of a site for a lookup that was called at began. The seed must determine that order.
@@ -168,13 +173,14 @@ func (p *Planet) crash(m *machine) {
 // Any goroutine may call kill, also several times.
 func (r *run) kill() {
 	r.disk.crash(func() {
-		r.inside.Crash(fmt.Errorf("%w: %w", ErrCrashed, overlay.ErrClosed))
+		r.mesh().Crash(fmt.Errorf("%w: %w", ErrCrashed, overlay.ErrClosed))
 		r.cancel(ErrCrashed)
 	})
 }
 
-// Start starts a member after Stop or Crash, or the members of a site that are not running. A member keeps its keys and
-// addresses. Start waits until the programs of the last run have returned, and calls them again.
+// Start starts a member after Stop or Crash, or the members of a site that are not running. A permanent member keeps its
+// keys and addresses. An ephemeral member joins again, and fails the test if no issuer answers.
+// Start waits until the programs of the last run have returned, and calls them again.
 // It returns the gateway of the first member that it has started.
 func (p *Planet) Start(name string) *meshnet.Gateway {
 	p.t.Helper()
@@ -183,15 +189,18 @@ func (p *Planet) Start(name string) *meshnet.Gateway {
 		if !p.awaitReturn(m) {
 			p.t.FailNow()
 		}
-		p.start(m, "") // the member has its state, and needs no ticket
+		p.start(m)
 	}
 	return stopped[0].run.gateway
 }
 
 // start begins a new run: it starts the member's gateway, with the hooks that make a run repeatable, and launches the
-// programs. ticket is empty unless the member joins.
-func (p *Planet) start(m *machine, ticket string) {
+// programs.
+func (p *Planet) start(m *machine) {
 	p.t.Helper()
+	if m.isEphemeral() {
+		m.store = new(overlay.MemStore)
+	}
 	r := &run{disk: m.run.disk.next()}
 	listen := func(ctx context.Context, port uint16) (net.PacketConn, error) {
 		if r.disk.hasCrashed() { // the gateway of that run may still be closing
@@ -221,15 +230,17 @@ func (p *Planet) start(m *machine, ticket string) {
 		// would drop the packets in flight.
 		NoPresharedKeys: m.run.gateway != nil,
 		Settle:          func() { time.Sleep(time.Microsecond) }, // in a bubble, all other goroutines then wait
-		Opened:          func(i simhook.Inside) { r.inside = i },
+		Opened: func(i simhook.Inside) {
+			r.inside.Store(&i)
+			// The packets of one instant must leave in the order in which their flows began, and not in the scheduler's order.
+			if stack := i.Device().Netstack(); stack != nil && !p.options.RealTime {
+				stack.SendInOrder(simhook.TimeSlot)
+			}
+		},
 	}
-	g, err := meshnet.Start(simhook.NewContext(p.t.Context(), hooks), meshnet.Config{Ticket: ticket, Overlay: c})
+	g, err := meshnet.Start(simhook.NewContext(p.t.Context(), hooks), meshnet.Config{Ticket: m.ticket, Overlay: c})
 	if err != nil {
 		p.t.Fatalf("meshtest: start the gateway of %s: %v", m.name, err)
-	}
-	// The packets of one instant must leave in the order in which their flows began, and not in the scheduler's order.
-	if stack := r.inside.Device().Netstack(); stack != nil && !p.options.RealTime {
-		stack.SendInOrder(simhook.TimeSlot)
 	}
 	ctx, cancel := context.WithCancelCause(context.WithoutCancel(p.t.Context()))
 	r.gateway = g
@@ -239,7 +250,7 @@ func (p *Planet) start(m *machine, ticket string) {
 		r.returned = append(r.returned, returned)
 		go func() { // ends with ctx
 			defer close(returned)
-			p.call(ctx, program, &Member{Name: m.name, Site: m.site, Gateway: g, Disk: r.disk})
+			p.call(ctx, program, &Member{Name: m.name, Site: m.request.Site, Place: m.place, Gateway: g, Disk: r.disk})
 		}()
 	}
 	p.setRun(m, r, true)
@@ -308,13 +319,16 @@ func (p *Planet) awaitReturn(m *machine) bool {
 	return true
 }
 
+// endsOfARun are the errors of meshnet.Gateway.Close that the faults of a test cause.
+var endsOfARun = []error{overlay.ErrUndelivered, overlay.ErrEphemeralEnded, ErrCrashed}
+
 // shutDown ends a member with the test.
 func (p *Planet) shutDown(m *machine) {
 	if !m.run.running {
 		p.awaitReturn(m)
 		return
 	}
-	if err := p.stop(m); err != nil && !errors.Is(err, overlay.ErrUndelivered) && !errors.Is(err, ErrCrashed) {
+	if err := p.stop(m); err != nil && !slices.ContainsFunc(endsOfARun, func(e error) bool { return errors.Is(err, e) }) {
 		p.t.Errorf("meshtest: close the gateway of %s: %v", m.name, err)
 	}
 }

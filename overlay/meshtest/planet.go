@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/meshnet"
 	"github.com/planetmesh/planetmesh/overlay/overlaytest"
 	"github.com/planetmesh/planetmesh/planet"
 )
@@ -25,7 +26,7 @@ type Planet struct {
 	options  Options
 	network  *overlaytest.Network
 	machines []*machine
-	hosts    map[string][]netip.Addr // by site
+	hosts    map[string][]netip.Addr // by place
 	random   *rand.Rand              // chooses the faults of InjectFaults
 	running  sync.WaitGroup          // the replay of the file, and gateways that are closing
 
@@ -36,11 +37,19 @@ type Planet struct {
 
 // Options are the arguments of [RunWith].
 type Options struct {
-	// Planet has the sites and links. Required.
+	// Planet has the places of the members, which the file calls sites, and the links. A link from a place to itself applies
+	// between its members. The keys upload and download are not emulated, and fail the test. Required.
 	Planet *planet.Planet
-	// Members is the number of members of each site that has more than one. They are replicas behind the name of the
-	// site, and are called SITE-1, SITE-2 and so on. The only member of a site has the name of that site.
+	// Members is the number of members at each place that has more than one. They are called PLACE-1, PLACE-2 and so on.
+	// The only member at a place has the name of that place.
 	Members map[string]int
+	// Tickets has, by place, the request that your program passes to [meshnet.Gateway.Ticket] for the members there. Places
+	// whose requests have one Site hold replicas of that site, and an empty Site means the name of the place. The issuer
+	// names the gateways of a reusable ticket. An ephemeral member has no state, and so joins at every start.
+	// The first member creates the mesh, and takes only Site, Gateway and Prefixes from its request.
+	//
+	// The members at any other place are permanent, form the site of that name, and have one IPv4 address each.
+	Tickets map[string]meshnet.TicketRequest
 	// Seed determines loss, jitter and the faults of [Planet.InjectFaults]. The environment variable MESHTEST_SEED
 	// replaces it.
 	Seed uint64
@@ -60,14 +69,14 @@ const (
 	settleTime = 30 * time.Second
 	// linger lets packets in flight arrive, and the timeouts of closed gateways expire. A bubble must not end earlier.
 	linger = 2 * planet.MaxDelay
-	// siteDelay is the one-way latency between the members of a site.
+	// siteDelay is the one-way latency between the members at one place, unless the file has a link for them.
 	siteDelay = 250 * time.Microsecond
 )
 
 // Run starts a member for each site of a planet file, calls test when all members reach each other, and stops them
 // after the cleanup functions of test. The timeline of the file begins with the call of test. Its last links stay in effect.
 //
-// A member has one IPv4 address. Members do not relay, so every packet takes the link of the file.
+// A member is permanent and has one IPv4 address; see [Options].Tickets. Members do not relay, so every packet takes the link of the file.
 func Run(t *testing.T, file string, test func(*testing.T, *Planet)) {
 	t.Helper()
 	loaded, err := planet.Load(file)
@@ -101,9 +110,10 @@ func newPlanet(t testing.TB, o Options) *Planet {
 	if o.Planet == nil || len(o.Planet.Sites) == 0 {
 		t.Fatal("meshtest: want a planet with at least one site")
 	}
-	var reduced []string
-	if o.Planet, reduced = o.Planet.BetweenSites(); len(reduced) > 0 {
-		t.Logf("meshtest: upload, download and links within a site are not emulated; the planet has them for %v", reduced)
+	for _, site := range o.Planet.Sites {
+		if site.Upload > 0 || site.Download > 0 {
+			t.Fatalf("meshtest: site %s has an upload or a download, which are not emulated; give its links a rate instead", site.Name)
+		}
 	}
 	p := &Planet{
 		t:         t,
@@ -119,12 +129,12 @@ func newPlanet(t testing.TB, o Options) *Planet {
 	p.check(p.addMachines())
 
 	// The joins must succeed even if the timeline begins with an outage.
-	lossless := o.Planet.At(0)
-	for pair, link := range lossless {
-		lossless[pair] = planet.Link{Delay: link.Delay, MTU: link.MTU}
+	lossless := make(planet.Table)
+	for _, place := range p.Sites() {
+		lossless[planet.Pair{From: place, To: place}] = planet.Link{Delay: siteDelay}
 	}
-	for _, site := range p.Sites() {
-		lossless[planet.Pair{From: site, To: site}] = planet.Link{Delay: siteDelay}
+	for pair, link := range o.Planet.At(0) {
+		lossless[pair] = planet.Link{Delay: link.Delay, MTU: link.MTU}
 	}
 	p.check(p.setLinks(lossless))
 	p.check(p.createMesh())
@@ -132,8 +142,13 @@ func newPlanet(t testing.TB, o Options) *Planet {
 	return p
 }
 
-// addMachines checks Options.Members, and creates a machine for each member of each site.
+// addMachines checks the places in the options, and creates a machine for each member at each place.
 func (p *Planet) addMachines() error {
+	for place := range p.options.Tickets {
+		if !slices.Contains(p.Sites(), place) {
+			return fmt.Errorf("the option Tickets names %q, but the planet has no such site; want one of %v", place, p.Sites())
+		}
+	}
 	for site, n := range p.options.Members {
 		if !slices.Contains(p.Sites(), site) {
 			return fmt.Errorf("the option Members names %q, but the planet has no such site; want one of %v", site, p.Sites())
@@ -153,6 +168,7 @@ func (p *Planet) addMachines() error {
 				return fmt.Errorf("%s is the name of a site and of a member of %s; rename one of the sites", name, site)
 			}
 			m := newMachine(name, site, p.network.Host(overlaytest.Underlay(len(p.machines))))
+			m.request = p.requestFor(name, site)
 			// Each member derives its own random numbers from the seed and its position. Stream 0 belongs to p.random.
 			m.random = rand.New(rand.NewPCG(p.options.Seed, uint64(1+len(p.machines))))
 			m.seed = p.options.Seed ^ uint64(len(p.machines))<<32
@@ -196,32 +212,16 @@ func (p *Planet) setLinks(links planet.Table) error {
 	return nil
 }
 
-// createMesh creates the mesh at the first member, and joins the other members.
-func (p *Planet) createMesh() error {
-	for i, m := range p.machines {
-		// The members get 10.0.0.1 to 10.0.0.250, then 10.0.1.1, and so on.
-		address := []netip.Prefix{netip.PrefixFrom(netip.AddrFrom4([4]byte{10, 0, byte(i / 250), byte(i%250 + 1)}), 32)}
-		var ticket overlay.Ticket
-		var err error
-		if i == 0 {
-			_, err = overlay.Init(m.store, overlay.InitRequest{Mesh: "test", Site: m.site, Gateway: m.name, Prefixes: address})
-		} else {
-			ticket, err = p.machines[0].run.gateway.Mesh().Ticket(overlay.TicketRequest{Site: m.site, Gateway: m.name, Prefixes: address})
-		}
-		if err != nil {
-			return fmt.Errorf("site %s: %w", m.site, err)
-		}
-		p.start(m, ticket.Text())
-	}
-	return nil
-}
-
-// awaitPeers waits until each gateway has a route to all addresses of the others.
+// awaitPeers waits until each gateway has a route to all addresses of the others. A leaf connects on demand, so it waits only
+// for the founder.
 func (p *Planet) awaitPeers() error {
 	ctx, cancel := context.WithTimeout(p.t.Context(), setUpTimeout)
 	defer cancel()
 	for _, from := range p.machines {
 		for _, to := range p.machines {
+			if to.request.Leaf || from.request.Leaf && to != p.machines[0] {
+				continue
+			}
 			for _, addr := range to.run.gateway.Addrs() {
 				if err := from.run.gateway.Mesh().WaitReachable(ctx, addr.String()); err != nil {
 					return fmt.Errorf("%s does not reach %s: %w", from.name, to.name, err)
@@ -232,7 +232,7 @@ func (p *Planet) awaitPeers() error {
 	return nil
 }
 
-// Sites returns the names of the sites, in the order of the file.
+// Sites returns the names of the file's sites, which are the places of the members, in the order of the file.
 func (p *Planet) Sites() []string { return p.options.Planet.Names() }
 
 // Members returns the names of the members, in the order of their sites.
@@ -281,7 +281,7 @@ func (p *Planet) reprobeChanged() {
 	defer p.mu.Unlock()
 	// passes reports whether a probe gets through: the sender runs, the link has no outage, and no partition is between them.
 	passes := func(from, to *machine) bool {
-		outage := p.links[planet.Pair{From: from.site, To: to.site}].Loss >= 1
+		outage := p.links[planet.Pair{From: from.place, To: to.place}].Loss >= 1
 		return from.run.running && !outage && p.network.Connected(from.host.Addr(), to.host.Addr())
 	}
 	for _, a := range p.machines {
@@ -289,17 +289,20 @@ func (p *Planet) reprobeChanged() {
 			pair := [2]*machine{a, b}
 			connected := passes(a, b) && passes(b, a)
 			if connected != p.connected[pair] && a.run.running {
-				a.run.inside.ProbeAfresh(b.run.inside.ID())
+				a.run.mesh().ProbeAfresh(b.run.mesh().ID())
 			}
 			p.connected[pair] = connected
 		}
 	}
 }
 
-// named returns the member with a name, or the members of that site.
+// named returns the member with a name, or the members at that place, or else the members of that site of the mesh.
 func (p *Planet) named(name string) []*machine {
 	p.t.Helper()
-	found := slices.DeleteFunc(slices.Clone(p.machines), func(m *machine) bool { return m.name != name && m.site != name })
+	found := slices.DeleteFunc(slices.Clone(p.machines), func(m *machine) bool { return m.name != name && m.place != name })
+	if len(found) == 0 {
+		found = slices.DeleteFunc(slices.Clone(p.machines), func(m *machine) bool { return m.request.Site != name })
+	}
 	if len(found) == 0 {
 		p.t.Fatalf("meshtest: the planet has no member and no site %q; want one of %v", name, p.Members())
 	}

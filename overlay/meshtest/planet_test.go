@@ -198,6 +198,7 @@ func TestMistakesEndTheTestWithTheirCause(t *testing.T) {
 		want  string
 	}{
 		{nil, nil, "at least one site"},
+		{[]planet.Site{{Name: "a", Upload: 1e6}}, nil, "site a has an upload or a download, which are not emulated"},
 		{[]planet.Site{{Name: "a"}, {Name: "b"}}, func(p *Planet) { p.Partition([]string{"a", "b"}, []string{"b"}) }, "b is in two groups"},
 		{[]planet.Site{{Name: "a"}, {Name: "São_Paulo"}}, nil, "site São_Paulo: "},
 		{[]planet.Site{{Name: "a"}}, func(p *Planet) { p.Partition([]string{"b"}) }, `no site "b"; want one of [a]`},
@@ -214,6 +215,68 @@ func TestMistakesEndTheTestWithTheirCause(t *testing.T) {
 			if <-done; !strings.Contains(r.message, c.want) {
 				t.Errorf("got %q, want %q", r.message, c.want)
 			}
+		})
+	}
+}
+
+func twoPlaces(links string) *planet.Planet {
+	return must(planet.Parse("planet.json", []byte(`{"version": 1, "sites": [{"name": "a"}, {"name": "b"}], "links": [`+links+`]}`)))
+}
+
+func TestReplicasHaveTheDistancesOfTheirPlaces(t *testing.T) {
+	store := meshnet.TicketRequest{Site: "store", Uses: meshnet.UnlimitedUses}
+	RunWith(t, Options{
+		Planet:  twoPlaces(`{"from": "a", "to": "b", "delay": "50ms"}, {"from": "b", "to": "b", "delay": "10ms"}`),
+		Members: map[string]int{"b": 2},
+		Tickets: map[string]meshnet.TicketRequest{"a": store, "b": store},
+	}, func(t *testing.T, p *Planet) {
+		p.Go("store", func(_ context.Context, m *Member) error {
+			if serveEcho(m.Gateway); m.Site != "store" || m.Place != m.Name[:1] {
+				return fmt.Errorf("%s is at %s in site %s", m.Name, m.Place, m.Site)
+			}
+			return nil
+		})
+		synctest.Wait()
+		g := p.Gateway("b-1")
+		if peers, err := g.Peers(t.Context(), "store"); len(peers) != 2 || err != nil {
+			t.Errorf("the peers are %v, %v", peers, err)
+		}
+		for member, want := range map[string]time.Duration{"a": 100 * time.Millisecond, "b-2": 20 * time.Millisecond} {
+			if got, err := call(g, p.Gateway(member).Self().Name); got.Round(time.Millisecond) != want || err != nil {
+				t.Errorf("the RTT to %s is %v, %v; want %v", member, got, err, want)
+			}
+		}
+	})
+}
+
+func TestMembersHaveTheKindOfTheirTicket(t *testing.T) {
+	for kind, req := range map[string]meshnet.TicketRequest{"permanent": {}, "ephemeral": {Ephemeral: true}, "leaf": {Leaf: true}} {
+		t.Run(kind, func(t *testing.T) {
+			req.Uses = meshnet.UnlimitedUses
+			o := Options{Planet: twoPlaces(""), Members: map[string]int{"b": 2}, Tickets: map[string]meshnet.TicketRequest{"b": req}}
+			RunWith(t, o, func(t *testing.T, p *Planet) {
+				permanent := kind == "permanent"
+				id := p.Gateway("b-1").Self().ID
+				p.Crash("b-1")
+				if kept := p.Start("b-1").Self().ID == id; kept != permanent {
+					t.Errorf("the member has kept its ID over a restart: %v", kept)
+				}
+				serveEcho(p.Gateway("b-2"))
+				callOther := func() error {
+					_, err := call(p.Gateway("b-1"), p.Gateway("b-2").Self().Name)
+					return err
+				}
+				p.Crash("a")
+				time.Sleep(20 * time.Minute)
+				if err := callOther(); (err == nil) != permanent {
+					t.Errorf("a call after 20 minutes without the founder: %v", err)
+				}
+				p.Start("a")
+				time.Sleep(time.Minute)
+				if err := callOther(); err != nil {
+					t.Errorf("a call after the founder's return: %v", err)
+				}
+			})
 		})
 	}
 }
