@@ -1,6 +1,6 @@
 //go:build linux
 
-// Command embed is make bench-embed: it compares package overlay with wireguard-go's netstack and with tsnet. Each
+// Command embed is make bench-embed: it compares package meshnet with wireguard-go's netstack and with tsnet. Each
 // runs as a server and a client, in two network namespaces that have no route to anything else.
 package main
 
@@ -18,9 +18,9 @@ import (
 	"github.com/planetmesh/planetmesh/lab/netlab"
 )
 
-// libraries are the programs in the directory of -programs. Ours is the first.
-var libraries = []struct{ program, title string }{
-	{"planetmesh", "Planetmesh"}, {"wireguard", "wireguard-go's netstack"}, {"tsnet", "tsnet"},
+// libraries are the programs in the directory of -programs. Ours is the first. program is the client.
+var libraries = []struct{ program, server, title string }{
+	{"planetmesh", "planetmesh", "Planetmesh"}, {"wireguard", "wireguard", "wireguard-go's netstack"}, {"tsnet", "tsnet-control", "tsnet"},
 }
 
 // paths are the round-trip times, and how long a stream runs at each.
@@ -30,10 +30,14 @@ var paths = []struct {
 	{0, 2 * time.Second}, {50 * time.Millisecond, 3 * time.Second}, {150 * time.Millisecond, 4 * time.Second},
 }
 
-// samples are the measurements of one library, one for each round.
+// idle is how long a client waits after its first answer until its memory is measured. Go collects garbage every two minutes.
+const idle = 130 * time.Second
+
+// samples are the measurements of one library, one for each round. Memory and size are measured once.
 type samples struct {
-	first, heap []float64   // ms, MB
-	rate, cpu   [][]float64 // for each path: Mbit/s, CPU seconds per GB
+	first                []float64   // ms
+	resident, heap, size float64     // MB
+	rate, cpu            [][]float64 // for each path: Mbit/s, CPU seconds per GB
 }
 
 func main() {
@@ -90,12 +94,18 @@ func measure(ctx context.Context, world *netlab.World, programs string, rounds i
 		if err != nil {
 			return nil, err
 		}
-		heap, err := p.client.number("heap")
-		if err != nil {
+		log.Printf("%s: first answer after %.0f ms", libraries[i].program, first)
+		pairs[i], all[i].first = p, append(all[i].first, first)
+	}
+	select {
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	case <-time.After(idle):
+	}
+	for i, p := range pairs {
+		if err := p.client.footprint(&all[i]); err != nil {
 			return nil, err
 		}
-		log.Printf("%s: first request %.0f ms, heap %.1f MB", libraries[i].program, first, heap)
-		pairs[i], all[i].first, all[i].heap = p, append(all[i].first, first), append(all[i].heap, heap)
 	}
 	for n, path := range paths {
 		link := netlab.Link{Delay: path.rtt / 2}

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
+	"os"
 	"path/filepath"
 	"strconv"
 	"strings"
@@ -37,16 +38,15 @@ type pair struct{ server, client *agent }
 
 // startPair also returns the milliseconds that the client's first request took.
 func startPair(ctx context.Context, world *netlab.World, programs string, library int) (p *pair, first float64, err error) {
-	program, err := filepath.Abs(filepath.Join(programs, libraries[library].program))
-	if err != nil {
+	if programs, err = filepath.Abs(programs); err != nil {
 		return nil, 0, err
 	}
 	control := fmt.Sprint("127.0.0.1:", 7000+library)
 	p = new(pair)
-	if p.server, err = startAgent(ctx, world.Host("server"), program, control); err != nil {
+	if p.server, err = startAgent(ctx, world.Host("server"), filepath.Join(programs, libraries[library].server), control); err != nil {
 		return nil, 0, err
 	}
-	if p.client, err = startAgent(ctx, world.Host("client"), program, control); err != nil {
+	if p.client, err = startAgent(ctx, world.Host("client"), filepath.Join(programs, libraries[library].program), control); err != nil {
 		return nil, 0, err
 	}
 	token, err := p.server.call("serve " + serverAddr.String())
@@ -84,6 +84,7 @@ func (p *pair) stop() {
 
 // agent is a process that runs planetmesh/agent.go.
 type agent struct {
+	program string
 	process *netlab.Process
 	control net.Conn
 	answers *bufio.Reader
@@ -98,7 +99,7 @@ func startAgent(ctx context.Context, host *netlab.Host, program, address string)
 		return nil, err
 	}
 	control, err := host.Dial(ctx, "tcp", address)
-	return &agent{process, control, bufio.NewReader(control)}, err
+	return &agent{program, process, control, bufio.NewReader(control)}, err
 }
 
 func (a *agent) call(command string) (string, error) {
@@ -116,4 +117,20 @@ func (a *agent) number(command string) (float64, error) {
 		return 0, err
 	}
 	return strconv.ParseFloat(answer, 64)
+}
+
+// footprint measures the resident memory, the heap and the size of the binary. The heap comes last, because reading it
+// collects garbage.
+func (a *agent) footprint(s *samples) error {
+	status, statusErr := os.ReadFile(fmt.Sprintf("/proc/%d/status", a.process.Pid()))
+	_, resident, _ := strings.Cut(string(status), "VmRSS:")
+	var kibibytes float64
+	_, scanErr := fmt.Sscan(resident, &kibibytes)
+	heap, heapErr := a.number("heap")
+	binary, statErr := os.Stat(a.program)
+	if err := errors.Join(statusErr, scanErr, heapErr, statErr); err != nil {
+		return err
+	}
+	s.resident, s.heap, s.size = kibibytes*1024/1e6, heap, float64(binary.Size())/1e6
+	return nil
 }

@@ -18,7 +18,10 @@ const (
 	tsnet
 )
 
-// report returns a Markdown table, and the ratios of Planetmesh to the other libraries. The goal is to be ahead of tsnet in every row.
+const residentGoal = 0.6
+
+// report returns a Markdown table, and the ratios of Planetmesh to the other libraries. The goal is to be ahead of tsnet
+// in every row, and to need at most residentGoal of its resident memory.
 func report(all []samples) string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "Machine: %s. Command: `make bench-embed`, %s. Medians of %d rounds (smallest to largest).\n\n| |",
@@ -34,14 +37,18 @@ func report(all []samples) string {
 		for _, s := range all {
 			v := of(s)
 			medians = append(medians, generated.Median(v))
-			fmt.Fprintf(&b, " %.*f (%.*f to %.*f) |", digits, generated.Median(v), digits, slices.Min(v), digits, slices.Max(v))
+			fmt.Fprintf(&b, " %.*f", digits, generated.Median(v))
+			if len(v) > 1 {
+				fmt.Fprintf(&b, " (%.*f to %.*f)", digits, slices.Min(v), digits, slices.Max(v))
+			}
+			b.WriteString(" |")
 		}
 		b.WriteString("\n")
 		verdict := "missed"
 		if better(medians[ours], medians[tsnet]) {
 			verdict = "met"
 		}
-		fmt.Fprintf(&ratios, "Goal: ahead of tsnet in %q: %s; %.2f times tsnet, %.2f times wireguard-go.\n",
+		fmt.Fprintf(&ratios, "Goal for %q: %s; %.2f times tsnet, %.2f times wireguard-go.\n",
 			title, verdict, medians[ours]/medians[tsnet], medians[ours]/medians[netstack])
 	}
 	higher := func(a, b float64) bool { return a > b }
@@ -50,7 +57,10 @@ func report(all []samples) string {
 		row(fmt.Sprintf("TCP at %d ms, Mbit/s", path.rtt.Milliseconds()), 0, higher, func(s samples) []float64 { return s.rate[n] })
 	}
 	row("CPU seconds per GB at 0 ms, both ends", 1, lower, func(s samples) []float64 { return s.cpu[0] })
-	row("heap of an idle client, MB", 1, lower, func(s samples) []float64 { return s.heap })
-	row("first request after the start, ms", 0, lower, func(s samples) []float64 { return s.first })
+	muchLower := func(a, b float64) bool { return a <= residentGoal*b }
+	row("resident memory of an idle client, MB", 1, muchLower, func(s samples) []float64 { return []float64{s.resident} })
+	row("heap of an idle client, MB", 1, lower, func(s samples) []float64 { return []float64{s.heap} })
+	row("stripped binary of the client, MB", 1, lower, func(s samples) []float64 { return []float64{s.size} })
+	row("time to the first answer, ms", 0, lower, func(s samples) []float64 { return s.first })
 	return b.String() + "\n" + ratios.String()
 }

@@ -20,7 +20,7 @@ import (
 type library interface {
 	// serve starts the server at an address of the underlay. The token, a word, tells a client how to reach it.
 	serve(ctx context.Context, underlay string) (l net.Listener, token string, err error)
-	// join is what a client does once in its life, before it starts.
+	// join gives a client the token. It is not timed, so it must not use the network.
 	join(ctx context.Context, token string) error
 	start(ctx context.Context) error
 	dial(ctx context.Context) (net.Conn, error)

@@ -1,4 +1,4 @@
-// Command planetmesh is package overlay as make bench-embed measures it.
+// Command planetmesh is package meshnet as make bench-embed measures it.
 package main
 
 import (
@@ -6,45 +6,41 @@ import (
 	"net"
 
 	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/meshnet"
 )
 
 func main() { runAgent(new(planetmesh)) }
 
 type planetmesh struct {
-	store overlay.MemStore
-	mesh  *overlay.Mesh
+	ticket  string
+	gateway *meshnet.Gateway
 }
 
-func (p *planetmesh) serve(ctx context.Context, _ string) (net.Listener, string, error) {
-	if _, err := overlay.Init(&p.store, overlay.InitRequest{Mesh: "bench", Site: "server"}); err != nil {
+func (p *planetmesh) serve(ctx context.Context, _ string) (_ net.Listener, _ string, err error) {
+	if p.gateway, _, err = meshnet.Create(ctx, meshnet.Config{}, "bench", "server"); err != nil {
 		return nil, "", err
 	}
-	if err := p.start(ctx); err != nil {
-		return nil, "", err
-	}
-	ticket, err := p.mesh.Ticket(overlay.TicketRequest{Site: "client"})
+	ticket, err := p.gateway.Ticket(meshnet.TicketRequest{Site: "client"})
 	if err != nil {
 		return nil, "", err
 	}
-	l, err := p.mesh.Listen("tcp", ":80")
+	l, err := p.gateway.Listen("tcp", ":80")
 	return l, ticket.Text(), err
 }
 
-func (p *planetmesh) join(ctx context.Context, token string) error {
-	ticket, err := overlay.ParseTicket(token)
-	if err == nil {
-		_, err = overlay.Join(ctx, &p.store, ticket, overlay.JoinOptions{})
-	}
-	return err
+// join only notes the ticket: like tsnet, meshnet joins when it starts.
+func (p *planetmesh) join(_ context.Context, token string) error {
+	p.ticket = token
+	return nil
 }
 
 func (p *planetmesh) start(ctx context.Context) (err error) {
-	p.mesh, err = overlay.Open(ctx, overlay.Config{Store: &p.store})
+	p.gateway, err = meshnet.Start(ctx, meshnet.Config{Store: new(overlay.MemStore), Ticket: p.ticket})
 	return err
 }
 
 func (p *planetmesh) dial(ctx context.Context) (net.Conn, error) {
-	return p.mesh.DialContext(ctx, "tcp", "server:80")
+	return p.gateway.DialContext(ctx, "tcp", "server:80")
 }
 
 // direct has nothing to wait for: there is no relay.

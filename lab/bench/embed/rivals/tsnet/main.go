@@ -1,24 +1,17 @@
-// Command tsnet is Tailscale's tsnet as make bench-embed measures it. The server's process also runs Tailscale's
-// test control server, a DERP relay and a STUN server. Log upload is off.
+// Command tsnet is Tailscale's tsnet as make bench-embed measures it. With the build tag control, the server's process also runs
+// Tailscale's test control server, a DERP relay and a STUN server. Log upload is off.
 package main
 
 import (
 	"context"
 	"fmt"
 	"net"
-	"net/http"
-	"net/http/httptest"
 	"strings"
 	"time"
 
-	"tailscale.com/derp/derpserver"
 	"tailscale.com/envknob"
 	"tailscale.com/ipn/store/mem"
-	"tailscale.com/net/stunserver"
-	"tailscale.com/tailcfg"
 	"tailscale.com/tsnet"
-	"tailscale.com/tstest/integration/testcontrol"
-	"tailscale.com/types/key"
 	"tailscale.com/types/logger"
 )
 
@@ -42,37 +35,6 @@ func (t *tailscale) serve(ctx context.Context, underlay string) (_ net.Listener,
 	own, _ := t.node.TailscaleIPs()
 	l, err := t.node.Listen("tcp", ":80")
 	return l, t.node.ControlURL + "," + own.String(), err
-}
-
-// startControl returns the URL of the control server. All three servers end with the process.
-func startControl(underlay string) (string, error) {
-	stun := stunserver.New(context.Background())
-	if err := stun.Listen(underlay + ":0"); err != nil {
-		return "", err
-	}
-	go func() { _ = stun.Serve() }()
-	relay, err := newServer(underlay, derpserver.Handler(derpserver.New(key.NewNode(), logger.Discard)))
-	if err != nil {
-		return "", err
-	}
-	relay.StartTLS()
-	node := &tailcfg.DERPNode{
-		Name: "bench", RegionID: 1, HostName: underlay, IPv4: underlay, IPv6: "none", InsecureForTests: true,
-		STUNPort: stun.LocalAddr().(*net.UDPAddr).Port, DERPPort: relay.Listener.Addr().(*net.TCPAddr).Port,
-	}
-	control := &testcontrol.Server{Logf: logger.Discard, DERPMap: &tailcfg.DERPMap{
-		Regions: map[int]*tailcfg.DERPRegion{1: {RegionID: 1, RegionCode: "bench", Nodes: []*tailcfg.DERPNode{node}}},
-	}}
-	if control.HTTPTestServer, err = newServer(underlay, control); err != nil {
-		return "", err
-	}
-	control.HTTPTestServer.Start()
-	return control.HTTPTestServer.URL, nil
-}
-
-func newServer(host string, h http.Handler) (*httptest.Server, error) {
-	l, err := net.Listen("tcp", host+":0")
-	return &httptest.Server{Listener: l, Config: &http.Server{Handler: h}}, err
 }
 
 // join only notes the addresses: tsnet registers when it starts.
