@@ -4,7 +4,7 @@
 version: "2"
 
 run:
-  build-tags: [integration, openvpn, e2ekube, crowd, released, monitoring, dns, firewalls, packages, routing, kernel, qemu, site, schemas]
+  build-tags: [integration, openvpn, e2ekube, crowd, released, monitoring, dns, firewalls, packages, routing, kernel, qemu, site, schemas, raft]
 
 linters:
   default: none

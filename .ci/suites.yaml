@@ -27,7 +27,7 @@ prelude: |
   root=$PWD
   meshd=$root/bin/meshd
   native=$(go env GOOS)/$(go env GOARCH)
-  modules=(. testbed/agent kubeinit/planet-agent packaging lab/embedtest) # the others only pin programs
+  modules=(. testbed/agent kubeinit/planet-agent packaging lab/embedtest examples/raft) # the others only pin programs
   # make test-all points DOCS at a copy, and sets INTEROP_LOG and KUBE_FAULTS to nothing.
   docs=$(realpath -m "${DOCS:-docs}")
   benchmarks=$docs/dev/benchmarks.md
@@ -182,6 +182,16 @@ suites:
       GOOS=linux GOARCH=arm64 go build "${library[@]}"
       GOOS=windows GOARCH=amd64 go build "$quickly" "${library[@]}"
       GOOS=darwin GOARCH=arm64 go build "$quickly" "${library[@]}" ./kubeinit ./kubeinit/kubectl-planet
+
+  - name: example-raft
+    tier: ci
+    help: examples/raft loses each member in virtual time, and runs with real sockets in three namespaces; root or user namespaces
+    about: examples/raft lab/raftlab
+    needs: ip nft
+    run: |
+      less_gc go -C examples/raft test -vet=off .
+      go -C examples/raft build -buildvcs=false -o "$root/bin/lab/raft" .
+      RAFT=$root/bin/lab/raft netns_test -tags raft -count=1 ./lab/raftlab
 
   - name: newer-gvisor
     tier: ci
@@ -880,11 +890,13 @@ suites:
 
   - name: bench-embed
     tier: manual
-    help: the Go library compared with wireguard-go's netstack and tsnet; root, four minutes once they are built
+    help: the Go library compared with wireguard-go's netstack and tsnet; root, six minutes once they are built
     needs: ip nft
     run: |
-      less_gc go build -buildvcs=false -o bin/tools/embed/ ./lab/bench/embed/planetmesh
-      less_gc go -C lab/bench/embed/rivals build -buildvcs=false -o "$root/bin/tools/embed/" ./...
+      stripped=(build -buildvcs=false '-ldflags=-s -w' -o)
+      less_gc go "${stripped[@]}" bin/tools/embed/ ./lab/bench/embed/planetmesh
+      less_gc go -C lab/bench/embed/rivals "${stripped[@]}" "$root/bin/tools/embed/" ./...
+      less_gc go -C lab/bench/embed/rivals "${stripped[@]}" "$root/bin/tools/embed/tsnet-control" -tags control ./tsnet
       netns_run ./lab/bench/embed -doc "$benchmarks"
 
   - name: bench-crowd

@@ -5,6 +5,7 @@ updates:
     directories:
       - /
       - /lab/embedtest
+      - /examples/raft
       - /testbed/agent
       - /lab/tools
       - /kubeinit/planet-agent

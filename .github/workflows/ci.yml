@@ -70,7 +70,7 @@ jobs:
       - uses: ./.github/actions/setup
         with:
           cache: integration
-      - run: make deps schemas integration robustness-ci kernel-smoke
+      - run: make deps schemas integration example-raft robustness-ci kernel-smoke
 
   library:
     runs-on: ${{ matrix.os }}

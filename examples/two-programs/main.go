@@ -80,7 +80,11 @@ func ensureTicket(g *meshnet.Gateway, out io.Writer) error {
 			return nil
 		}
 	}
-	ticket, err := g.Ticket(meshnet.TicketRequest{Site: "client", Uses: meshnet.UnlimitedUses, Ephemeral: true, TTL: 90 * 24 * time.Hour})
+	// Leaves that may reach only the server learn nothing of each other.
+	if err := g.Mesh().Trust().SetPolicy("allow from site:client to site:server tcp 80\ndeny from site:client to any\n"); err != nil {
+		return err
+	}
+	ticket, err := g.Ticket(meshnet.TicketRequest{Site: "client", Uses: meshnet.UnlimitedUses, Leaf: true, TTL: 90 * 24 * time.Hour})
 	if err != nil {
 		return err
 	}

@@ -17,8 +17,14 @@
 //
 // A gateway is one member of the mesh, and a site is a named group of gateways. Several programs in one site are its
 // replicas. An issuer is a gateway that signs certificates, and a ticket is a secret text that an issuer exchanges for a
-// certificate. An ephemeral ticket admits ephemeral members. Such a member needs no stored state, and ends when no
-// issuer renews its certificate.
+// certificate. A permanent member has a Dir, and outlasts the loss of any other machine. An ephemeral ticket admits
+// ephemeral members, for jobs. Such a member needs no stored state, and ends when no issuer renews its certificate.
+// A leaf is an ephemeral member that connects only to the members that it uses, for clients.
+//
+// # Peers
+//
+// [Gateway.Peers] and [Gateway.WatchPeers] list the members of a site, and [Gateway.Self] describes this member.
+// [Gateway.AddIssuer] lets the mesh admit and renew members without its founder. examples/raft uses all of them.
 //
 // # Connections
 //
@@ -31,7 +37,7 @@
 //	listener, err := g.Listen("tcp", ":80")
 //
 // If a program ends without [Gateway.Close], its peers reset its connections within a minute, also at the hosts of LANs.
-// If the program's machine disappears too, a peer needs a third member outside its LAN to confirm that.
+// If the program's machine disappears too, a peer that does not write needs a third member outside its LAN to confirm that.
 // docs/reference/sockets.md has the limits.
 //
 // # The caller's identity

@@ -67,7 +67,7 @@ func newGateway(ctx context.Context, mesh *overlay.Mesh, c overlay.Config, reusa
 // and match [ErrNoPath], [ErrUnknownGateway], [ErrDenied], [ErrNoIPv4] or an errno such as ECONNREFUSED.
 //
 // A TCP connection is reset within a minute after the program at its other end has ended.
-// If that program's machine has disappeared, a third member must confirm that.
+// If that program's machine has disappeared, a third member must confirm that, unless written data is unacknowledged.
 // If the replica of a TCP connection stops answering while another replica answers, the connection is reset.
 func (g *Gateway) DialContext(ctx context.Context, network, address string) (net.Conn, error) {
 	conn, err := withMesh(ctx, g, func(mesh *overlay.Mesh) (net.Conn, error) { return mesh.DialContext(ctx, network, address) })

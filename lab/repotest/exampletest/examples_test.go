@@ -43,7 +43,8 @@ var checks = []struct {
 	pattern string
 	check   func(t *testing.T, pattern, name, text string)
 }{
-	{"*/*.go", func(*testing.T, string, string, string) {}}, // TestGoExamplesWorkOutsideTheModule
+	{"*/*.go", func(*testing.T, string, string, string) {}},    // TestGoExamplesWorkOutsideTheModule
+	{"raft/go.*", func(*testing.T, string, string, string) {}}, // make example-raft and make tidy-check
 	{"README.md", linksEveryExample},
 	{"*/meshd*.yaml", parsedIn("meshd/internal/conf")},
 	{"*/cluster.yaml", parsedIn("kubeinit/internal/model/inventory")},

@@ -29,6 +29,9 @@ func TestGoExamplesWorkOutsideTheModule(t *testing.T) {
 	dir, version := t.TempDir(), regexp.MustCompile(`(?m)^go .*\n`).FindString(read(t, "go.mod"))
 	work, args := version+"use \""+source+"\"\n", []string{"test", "-trimpath", "-gcflags=all=-dwarf=false", "-vet=off", "-ldflags=-s"}
 	for _, name := range slices.Compact(files) {
+		if _, err := fs.Stat(examples, name+"/go.mod"); err == nil { // it is outside this module already, and has its own suite
+			continue
+		}
 		must(t, os.CopyFS(filepath.Join(dir, name), os.DirFS(filepath.Join(root, "examples", name))))
 		must(t, os.WriteFile(filepath.Join(dir, name, "go.mod"), []byte("module example.org/"+name+"\n"+version), 0o644))
 		work, args = work+"use ./"+name+"\n", append(args, "./"+name+"/...")
