@@ -28,6 +28,13 @@ func Open(ctx context.Context, cfg Config) (*Mesh, error) {
 	return (*Mesh)(m), err
 }
 
+// OpenWithoutTUN is [Open] for every device but [DeviceTUN]. A program that does not call Open is smaller, because it has
+// no code for nftables and netlink.
+func OpenWithoutTUN(ctx context.Context, cfg Config) (*Mesh, error) {
+	m, err := core.OpenWithoutTUN(ctx, cfg)
+	return (*Mesh)(m), err
+}
+
 // ParseTicket reads the text of a ticket and verifies its signatures. It tolerates the line breaks and quotation marks that
 // mail programs insert. The error never repeats the text.
 func ParseTicket(text string) (Ticket, error) { return core.ParseTicket(text) }

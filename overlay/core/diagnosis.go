@@ -4,11 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"net/netip"
 	"slices"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/diagnosis/diagnose"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/names"
 )
 
@@ -106,12 +104,3 @@ func preferFamilyOf(from netip.Addr, addrs []netip.Addr) netip.Addr {
 
 // isHostAddr reports whether a can be the address of one host of the mesh.
 func isHostAddr(a netip.Addr) bool { return a.IsGlobalUnicast() && a.Zone() == "" }
-
-// ownNetwork returns the network through which the diagnosis sends this gateway's own packets into the mesh. That is the
-// kernel's network stack for a real TUN device, and otherwise DialContext.
-func (m *Mesh) ownNetwork() diagnose.Network {
-	if m.cfg.Device == DeviceTUN && m.hooks.Device == nil {
-		return diagnose.Mapped{Network: diagnose.Kernel{Dialer: new(net.Dialer)}, Map: m.cfg.Map}
-	}
-	return diagnose.Dialer(m.DialContext)
-}

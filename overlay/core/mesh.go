@@ -59,6 +59,7 @@ type Mesh struct {
 	hooks    *simhook.Hooks // the simulator's hooks; outside a simulation, their fields are zero
 	boot     trust.BootID   // random for each run, so that peers can detect a restart
 	started  time.Time
+	platform platform        // reaches the code that configures the kernel
 	datapath router.Datapath // the WireGuard implementation that Open has chosen
 	trust    Trust
 
@@ -108,7 +109,7 @@ type Mesh struct {
 	measure         *measure.Service       // pings and the latency matrix
 	overview        *overview.Service      // shares findings within the organisation
 	diagnose        *diagnose.Service      // checks the host, and traces flows
-	hostConnections *router.Connections    // nil without a TUN device
+	hostConnections hostConnections        // nil without a TUN device
 	certificateDue  loop.Trigger           // makes upkeep check this gateway's certificate at once
 
 	// The fields for the end of a run. Close calls stop, and finish runs when the last loop has returned.
@@ -187,7 +188,7 @@ func (m *Mesh) start() {
 		{"leaves", m.leaves.Run},
 		{"replica failover", m.replicas.Run},
 		{"teardown", m.teardown.Run},
-		{"host connections", m.hostConnections.Run},
+		{"host connections", m.runHostConnections},
 		{"dns", m.discovery.RunDNS},
 		{"dns forwarding", m.names.RunPipelines},
 		{"dns checks", m.names.RunChecks},

@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
+	"fmt"
 	"slices"
 	"time"
 
@@ -31,7 +32,18 @@ import (
 // The errors are ErrNoState, ErrStateInUse, ErrStateCorrupt, ErrStateExposed, a *GrantError for a route that is not
 // granted, ErrUnsupported, an error of the socket (syscall.EADDRINUSE for a port in use), and os.ErrPermission without
 // the rights to create a TUN device.
-func Open(ctx context.Context, cfg Config) (*Mesh, error) {
+func Open(ctx context.Context, cfg Config) (*Mesh, error) { return openOn(ctx, cfg, fullPlatform{}) }
+
+// OpenWithoutTUN is Open for DeviceNetstack and DeviceNone. A program that does not call Open links neither nftables nor netlink.
+func OpenWithoutTUN(ctx context.Context, cfg Config) (*Mesh, error) {
+	if cfg.Device == DeviceTUN {
+		closeFiles(cfg.Takeover)
+		return nil, fmt.Errorf("device tun needs overlay.Open: %w", ErrUnsupported)
+	}
+	return openOn(ctx, cfg, rootlessPlatform{})
+}
+
+func openOn(ctx context.Context, cfg Config, p platform) (*Mesh, error) {
 	defer closeFiles(cfg.Takeover)
 	if err := cfg.Validate(); err != nil {
 		return nil, err
@@ -42,6 +54,7 @@ func Open(ctx context.Context, cfg Config) (*Mesh, error) {
 		return nil, err
 	}
 	m := newMesh(ctx, cfg)
+	m.platform = p
 	m.unlock = unlock
 	if err := m.open(ctx); err != nil {
 		m.fds.Close()
@@ -86,7 +99,7 @@ func (m *Mesh) open(ctx context.Context) error {
 		return err
 	}
 	previous := m.loadTakeover()
-	m.cleanupLastRun()
+	m.platform.cleanupLastRun(m)
 
 	var undo rollback
 	configured := make(chan struct{}) // a TUN device forwards nothing until the peers and the ACL are in place

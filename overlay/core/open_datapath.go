@@ -13,7 +13,8 @@ import (
 // openDatapath opens the UDP port with its transports, the device and the host, and adds their cleanup to undo.
 // configured is passed on to openDevice.
 func (m *Mesh) openDatapath(ctx context.Context, configured <-chan struct{}, undo *rollback) (err error) {
-	m.datapath, err = router.ChooseDatapath(router.DatapathConfig{
+	var undoDatapath func() error
+	m.datapath, undoDatapath, err = m.platform.chooseDatapath(router.DatapathConfig{
 		Want:      m.cfg.Datapath,
 		Device:    m.cfg.Device,
 		Interface: m.cfg.Interface,
@@ -27,7 +28,7 @@ func (m *Mesh) openDatapath(ctx context.Context, configured <-chan struct{}, und
 	if err != nil {
 		return err
 	}
-	undo.add(m.datapath.Undo)
+	undo.add(undoDatapath)
 	m.port, err = m.openPort(ctx)
 	if err != nil {
 		return err
@@ -108,7 +109,7 @@ func (m *Mesh) openPort(ctx context.Context) (*link.Port, error) {
 
 // openHost opens the component that configures the addresses, routes and firewall of the host.
 func (m *Mesh) openHost() (router.Host, error) {
-	return router.Open(router.Config{
+	return m.platform.openHost(router.Config{
 		Report:      m.report,
 		Port:        m.port,
 		LANs:        m.lans,
@@ -155,8 +156,5 @@ func (m *Mesh) openDevice(configured <-chan struct{}) (wgdev.Device, error) {
 	if m.hooks.Device != nil {
 		return m.hooks.Device(cfg)
 	}
-	if m.datapath.Kind == DatapathKernel {
-		return wgdev.OpenKernel(cfg, wgdev.KernelConfig{Owner: m.self.ID.String()})
-	}
-	return wgdev.Open(cfg)
+	return m.platform.openDevice(m, cfg)
 }

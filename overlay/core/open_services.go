@@ -25,7 +25,6 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/introduce"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/names"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/reconcile"
-	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/uplink"
 )
 
@@ -67,12 +66,14 @@ func (m *Mesh) buildDiscovery(e events) {
 		EndpointNames: m.cfg.EndpointNames,
 		SeedNames:     m.cfg.SeedNames,
 		LookupHost:    m.cfg.LookupHost,
-		PortMapping:   m.cfg.PortMapping == PortMappingAuto,
+		NewMapper:     m.platform.portMapper(m),
 		Map:           m.cfg.Map,
 		Virtual:       m.cfg.virtualUnderlay(),
 		HostSocket:    m.cfg.ListenPacket == nil,
 	})
 	m.uplinks = uplink.New(uplink.Config{
+		Neighbours: m.platform.network(m).Neighbours,
+
 		Report:    m.report,
 		Activity:  m.activity,
 		Registry:  m.registry,
@@ -264,9 +265,7 @@ func (m *Mesh) buildConnSync() {
 		Routes:      m.reconciler,
 		Map:         m.cfg.Map,
 	}
-	if table, ok := router.ConntrackOf(m.host); ok {
-		cfg.Table = table
-	}
+	cfg.Table = m.platform.conntrack(m.host)
 	m.connsync = connsync.New(cfg)
 }
 
@@ -397,7 +396,7 @@ func (m *Mesh) buildDiagnosis(e events) {
 		Host:       m.host,
 		Site:       m.site,
 		Device:     m.device,
-		Network:    m.ownNetwork(),
+		Network:    m.platform.network(m),
 		Map:        m.cfg.Map,
 		Clock:      m.cfg.Now,
 		Started:    m.started,

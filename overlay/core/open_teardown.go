@@ -5,7 +5,6 @@ import (
 	"net/netip"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/teardown"
-	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
 )
 
 // buildTeardown builds the component that ends the connections with a member when that member's run has ended.
@@ -25,7 +24,7 @@ func (m *Mesh) buildTeardown() {
 		cfg.Connections = stack
 		cfg.ResetWriters = stack.ResetWriters
 	} else if cfg.Forwards {
-		m.hostConnections = router.NewConnections(m.cfg.Interface, m.report)
+		m.hostConnections = m.platform.connections(m)
 		cfg.Connections = m.hostConnections
 	}
 	m.teardown = teardown.New(cfg)

@@ -117,7 +117,7 @@ func (g *Gateway) rejoin(ctx context.Context, c overlay.Config, ticket overlay.T
 		var mesh *overlay.Mesh
 		err := join(ctx, c, ticket)
 		if err == nil {
-			mesh, err = overlay.Open(ctx, c)
+			mesh, err = overlay.OpenWithoutTUN(ctx, c)
 		}
 		_, isErrno := errors.AsType[syscall.Errno](err)
 		retry := isErrno || errors.Is(err, ErrNoPath) || errors.Is(err, ErrPoolExhausted)

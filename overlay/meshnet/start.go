@@ -98,6 +98,9 @@ func (cfg Config) overlay() (overlay.Config, error) {
 			errs = append(errs, fmt.Errorf("meshnet: set Config.%s or Config.%s, not both", first, second))
 		}
 	}
+	if c.Device == overlay.DeviceTUN { // before a join spends the ticket
+		errs = append(errs, fmt.Errorf("meshnet: Config.Overlay.Device: for a TUN device, call overlay.Open: %w", overlay.ErrUnsupported))
+	}
 	either("Dir", "Store", cfg.Dir != "" && cfg.Store != nil)
 	either("Dir", "Overlay.Store", cfg.Dir != "" && c.Store != nil)
 	either("Store", "Overlay.Store", cfg.Store != nil && c.Store != nil)
@@ -138,7 +141,7 @@ func open(ctx context.Context, c overlay.Config, ticket overlay.Ticket, ticketEr
 			return nil, err
 		}
 	}
-	mesh, err := overlay.Open(ctx, c)
+	mesh, err := overlay.OpenWithoutTUN(ctx, c)
 	switch {
 	case err == nil && ticketErr == nil && mesh.Status().Mesh.ID != ticket.MeshID().String():
 		err = fmt.Errorf("meshnet: the ticket is for mesh %s (%v), and the state for another one; use an empty directory: %w", ticket.Mesh(), ticket.MeshID(), overlay.ErrStateExists)
@@ -157,7 +160,7 @@ func open(ctx context.Context, c overlay.Config, ticket overlay.Ticket, ticketEr
 	if err := join(ctx, c, ticket); err != nil {
 		return nil, err
 	}
-	return overlay.Open(ctx, c)
+	return overlay.OpenWithoutTUN(ctx, c)
 }
 
 // join redeems the ticket and stores the new member's state in c.Store.

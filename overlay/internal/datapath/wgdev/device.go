@@ -210,7 +210,25 @@ func (c Config) validate() error {
 // Open makes a device without peers. It returns configuration errors, errors.ErrUnsupported for a TUN
 // device on another platform than Linux, os.ErrPermission without CAP_NET_ADMIN, os.ErrNotExist
 // without /dev/net/tun, os.ErrExist for an interface name that is in use, or an error of Bind.Open.
-func Open(c Config) (Device, error) {
+func Open(c Config) (Device, error) { return open(c, openInterface) }
+
+// OpenWithoutTUN is Open for the other kinds of device. It does not refer to the code for TUN interfaces.
+func OpenWithoutTUN(c Config) (Device, error) {
+	return open(c, func(Config, int) (tun.Device, error) { return nil, errors.ErrUnsupported })
+}
+
+func openInterface(c Config, mtu int) (tun.Device, error) {
+	t, err := openTUNFrom(c.Files, c.Start, c.Name, mtu)
+	if err != nil {
+		return nil, fmt.Errorf("open interface %s: %w", c.Name, err)
+	}
+	if t, err = withOffloads(t, offload.Resolve(c.Offload)); err != nil {
+		return nil, fmt.Errorf("interface %s: %w", c.Name, err)
+	}
+	return t, nil
+}
+
+func open(c Config, openTUN func(c Config, mtu int) (tun.Device, error)) (Device, error) {
 	newDriver := newFast
 	if c.UseWireGuardGo {
 		newDriver = newWireGuardGo
@@ -227,12 +245,9 @@ func Open(c Config) (Device, error) {
 	mtu := cmp.Or(c.MTU, DefaultMTU)
 	switch c.Kind {
 	case meshtypes.DeviceTUN:
-		t, err := openTUNFrom(c.Files, c.Start, c.Name, mtu)
+		t, err := openTUN(c, mtu)
 		if err != nil {
-			return nil, fmt.Errorf("open interface %s: %w", c.Name, err)
-		}
-		if t, err = withOffloads(t, offload.Resolve(c.Offload)); err != nil {
-			return nil, fmt.Errorf("interface %s: %w", c.Name, err)
+			return nil, err
 		}
 		return openUserspace(c, t, nil, mtu, newDriver) // nil: only a DeviceNetstack has a network stack
 	case meshtypes.DeviceNetstack:

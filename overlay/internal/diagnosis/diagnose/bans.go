@@ -22,7 +22,7 @@ func (s *Service) bans(context.Context, []*record.Record) (out Diagnosis) {
 	// dropping returns the firewall chains that drop packets from an address to this gateway's UDP port.
 	dropping := func(from netip.Addr) []fw.Finding {
 		port := fw.Port{Number: s.cfg.Port, From: from}
-		chains, _ := fw.DiagnosePort(s.cfg.Interface, port, uplinks) // an unreadable chain is no finding
+		chains, _ := s.cfg.Network.DiagnosePort(s.cfg.Interface, port, uplinks) // an unreadable chain is no finding
 		return chains
 	}
 	// A peer that connects only on demand needs no path, so the lack of a path does not suggest a ban.

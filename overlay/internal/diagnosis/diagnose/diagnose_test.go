@@ -252,6 +252,8 @@ func (g *gateway) DialContext(context.Context, string, string) (net.Conn, error)
 	return conn, g.dial
 }
 
+func (*gateway) DiagnosePort(string, fw.Port, []fw.Uplink) ([]fw.Finding, error) { return nil, nil }
+
 func (g *gateway) Neighbours(hostnet.Facts) ([]hostnet.Neighbour, error) { return g.neighbours, nil }
 func (*gateway) Stats() map[trust.ExchangeKey]wgdev.PeerStats            { return nil }
 func (*gateway) Desired() engine.Desired                                 { return engine.Desired{} }

@@ -22,7 +22,8 @@ type Listener struct {
 // CheckListeners returns a finding for each input chain of another firewall that certainly drops every packet for a listener.
 func (s *Service) CheckListeners(listeners []Listener) (all []finding.Finding) {
 	for _, l := range listeners {
-		chains, err := fw.DiagnosePort(s.cfg.Interface, fw.Port{Number: l.Addr.Port(), TCP: l.TCP, Any: !l.Public}, s.linksOf(l))
+		port := fw.Port{Number: l.Addr.Port(), TCP: l.TCP, Any: !l.Public}
+		chains, err := s.cfg.Network.DiagnosePort(s.cfg.Interface, port, s.linksOf(l))
 		if err != nil {
 			s.cfg.Report.Log.Debug("cannot read foreign firewalls", "err", err)
 		}

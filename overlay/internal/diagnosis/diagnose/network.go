@@ -9,6 +9,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/overlay/internal/diagnosis/measure"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/flowtrace"
+	"github.com/planetmesh/planetmesh/overlay/internal/host/fw"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
 )
 
@@ -19,6 +20,8 @@ type Network interface {
 	Route(to netip.Addr) (hostnet.HostRoute, error)
 	// Neighbours returns the ARP and NDP caches.
 	Neighbours(hostnet.Facts) ([]hostnet.Neighbour, error)
+	// DiagnosePort returns the chains of other firewalls that close a port. It is fw.DiagnosePort.
+	DiagnosePort(link string, port fw.Port, uplinks []fw.Uplink) ([]fw.Finding, error)
 	// Sender makes test packets arrive on link, as if a neighbour had sent them. It is flowtrace.NewSender.
 	Sender(link string, from hostnet.MAC, to netip.Addr) (flowtrace.Sender, error)
 	// Observe starts to record what this host does with the test packets. It is flowtrace.Observe.
@@ -49,6 +52,11 @@ func (Kernel) Route(to netip.Addr) (hostnet.HostRoute, error) {
 
 // Neighbours implements Network.
 func (Kernel) Neighbours(f hostnet.Facts) ([]hostnet.Neighbour, error) { return f.Neighbours() }
+
+// DiagnosePort implements Network.
+func (Kernel) DiagnosePort(link string, port fw.Port, uplinks []fw.Uplink) ([]fw.Finding, error) {
+	return fw.DiagnosePort(link, port, uplinks)
+}
 
 // Sender implements Network.
 func (Kernel) Sender(link string, from hostnet.MAC, to netip.Addr) (flowtrace.Sender, error) {
@@ -88,6 +96,9 @@ func (Dialer) Neighbours(hostnet.Facts) ([]hostnet.Neighbour, error) {
 }
 
 var errNoTUN = fmt.Errorf("that needs device tun: %w", errors.ErrUnsupported)
+
+// DiagnosePort implements Network.
+func (Dialer) DiagnosePort(string, fw.Port, []fw.Uplink) ([]fw.Finding, error) { return nil, errNoTUN }
 
 // Sender implements Network.
 func (Dialer) Sender(string, hostnet.MAC, netip.Addr) (flowtrace.Sender, error) { return nil, errNoTUN }

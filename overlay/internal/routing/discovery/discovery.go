@@ -70,8 +70,10 @@ type Config struct {
 	Endpoints, Seeds         []netip.AddrPort                                             // as configured
 	EndpointNames, SeedNames []string                                                     // valid for ParseHostPort
 	LookupHost               func(ctx context.Context, host string) ([]netip.Addr, error) // nil: the host's resolver
-	PortMapping              bool
-	Map                      meshtypes.PrefixMap // the 1:1 NAT between LAN prefixes and the prefixes that the mesh sees
+
+	Map meshtypes.PrefixMap // the 1:1 NAT between LAN prefixes and the prefixes that the mesh sees
+	// NewMapper is NewPortMapper, or nil without port mapping.
+	NewMapper func(portmap.Config) Mapper
 	// Virtual is set if the program supplies the socket or the local addresses, so that the host's routes do not apply.
 	Virtual bool
 	// HostSocket says that the UDP port is a socket of the host, whose packets follow the host's routes.
@@ -85,7 +87,7 @@ type Service struct {
 	started      time.Time // by the wall clock
 	resolver     *resolver
 	nat64        nat64
-	mapper       *portmap.Mapper   // nil without port mapping
+	mapper       Mapper            // nil without port mapping
 	private      path.PrivateLimit // rate limit of the new private addresses of each peer
 	routes       routeCache
 	seedsChanged loop.Trigger

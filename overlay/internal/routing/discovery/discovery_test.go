@@ -96,11 +96,11 @@ func TestPortIsMappedOnlyIfConfiguredOnAManagedHost(t *testing.T) {
 		cfg  Config
 		maps bool
 	}{
-		"a gateway of a site": {Config{Host: fakeHost{}, PortMapping: true}, true},
+		"a gateway of a site": {Config{Host: fakeHost{}, NewMapper: NewPortMapper}, true},
 		"zero":                {Config{}, false},
 		"off":                 {Config{Host: fakeHost{}}, false},
-		"no TUN device":       {Config{PortMapping: true}, false},
-		"a virtual network":   {Config{Host: fakeHost{}, PortMapping: true, Virtual: true}, false},
+		"no TUN device":       {Config{NewMapper: NewPortMapper}, false},
+		"a virtual network":   {Config{Host: fakeHost{}, NewMapper: NewPortMapper, Virtual: true}, false},
 	} {
 		s, _, _, _ := newService(row.cfg) // sends nothing
 		if _, ok := s.Mapping(); ok != row.maps {

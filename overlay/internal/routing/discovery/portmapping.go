@@ -15,16 +15,26 @@ import (
 // mappingWait bounds AwaitMapping. A router that ignores PCP, NAT-PMP and UPnP takes 6 s to time out.
 const mappingWait = 7 * time.Second
 
+// Mapper has the methods of portmap.Mapper. As an interface, it keeps UPnP out of the programs that map no port.
+type Mapper interface {
+	Run(context.Context) error
+	State() portmap.State
+	Settled() <-chan struct{}
+}
+
+// NewPortMapper is portmap.New, for Config.NewMapper.
+func NewPortMapper(cfg portmap.Config) Mapper { return portmap.New(cfg) }
+
 // newMapper returns the client that asks the NAT router to forward this gateway's UDP port. It returns nil unless port
 // mapping is configured and the socket is that of a managed host.
-func (s *Service) newMapper() *portmap.Mapper {
-	if !s.cfg.PortMapping || !s.cfg.Host.Managed() || s.cfg.Virtual {
+func (s *Service) newMapper() Mapper {
+	if s.cfg.NewMapper == nil || !s.cfg.Host.Managed() || s.cfg.Virtual {
 		return nil
 	}
 	// The nonce is secret and the same in every run, or the router would refuse to renew the last run's mapping.
 	mac := hmac.New(sha256.New, s.cfg.Self.Keys.Link.Bytes())
 	mac.Write([]byte("planetmesh port mapping"))
-	return portmap.New(portmap.Config{
+	return s.cfg.NewMapper(portmap.Config{
 		Port: s.port, Nonce: [12]byte(mac.Sum(nil)), Route: s.defaultRoute4,
 		Changed: s.cfg.Listener.EndpointsChanged, Count: s.cfg.Report.Count, Logger: s.cfg.Report.Log,
 	})

@@ -73,11 +73,8 @@ func (c *Connections) add(r *teardownRequest) {
 	c.added.Fire()
 }
 
-// Run carries out the requests until ctx ends. It returns at once if c is nil.
+// Run carries out the requests until ctx ends.
 func (c *Connections) Run(ctx context.Context) error {
-	if c == nil {
-		return nil
-	}
 	var active []*teardownRequest
 	for {
 		if len(active) == 0 {

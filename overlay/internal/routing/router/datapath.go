@@ -35,13 +35,10 @@ type Datapath struct {
 // ChooseDatapath selects the kernel's WireGuard if that is wanted and supports the configuration, and creates its
 // interface. Otherwise it deletes the interface that an earlier run may have left.
 func ChooseDatapath(cfg DatapathConfig) (Datapath, error) {
-	d := Datapath{link: cfg.Interface, owner: cfg.Owner}
 	if cfg.Device != "tun" || cfg.Simulated {
-		if cfg.Want == meshtypes.DatapathKernel {
-			return d, fmt.Errorf("datapath kernel: want device tun, not %s", cfg.Device)
-		}
-		return d, nil
+		return NoDatapath(cfg)
 	}
+	d := Datapath{link: cfg.Interface, owner: cfg.Owner}
 	d.Kind = meshtypes.DatapathUserspace
 	whyNotKernel := errors.New("default") // nil once the kernel's interface exists
 	d.Adopted = cfg.Inherited
@@ -65,6 +62,14 @@ func ChooseDatapath(cfg DatapathConfig) (Datapath, error) {
 	}
 	d.Why = whyNotKernel.Error()
 	return d, hostnet.RemoveWireGuard(cfg.Interface, cfg.Owner)
+}
+
+// NoDatapath is ChooseDatapath for a gateway without a TUN device.
+func NoDatapath(cfg DatapathConfig) (Datapath, error) {
+	if cfg.Want == meshtypes.DatapathKernel {
+		return Datapath{}, fmt.Errorf("datapath kernel: want device tun, not %s", cfg.Device)
+	}
+	return Datapath{}, nil
 }
 
 // Undo deletes the interface if ChooseDatapath created it. It is for a start that fails.

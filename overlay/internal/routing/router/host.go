@@ -164,9 +164,14 @@ func Open(cfg Config) (Host, error) {
 	if cfg.TUN {
 		return openKernel(cfg)
 	}
+	return OpenUnmanaged(cfg), nil
+}
+
+// OpenUnmanaged returns the Host of a gateway without a TUN device.
+func OpenUnmanaged(cfg Config) Host {
 	h := &unmanaged{link: cfg.Interface, addrs: cfg.LocalAddrs}
 	if h.addrs == nil && !cfg.Virtual {
 		h.addrs = interfaceAddrs
 	}
-	return h, nil
+	return h
 }

@@ -58,6 +58,9 @@ type Prober interface {
 
 // Config has the dependencies and settings of a Failover.
 type Config struct {
+	// Neighbours reads the ARP and NDP caches.
+	Neighbours func(hostnet.Facts) ([]hostnet.Neighbour, error)
+
 	Report    *telemetry.Reporter
 	Activity  *loop.Activity
 	Registry  Registry
@@ -151,7 +154,8 @@ func (f *Failover) check(now time.Time) {
 	f.warnUnreached(alive, now)
 	facts := f.cfg.Host.Facts()
 	f.cfg.Report.Set(check.BackupUplink, f.history.observe(facts)...)
-	f.cfg.Report.Scope("peers").Set(check.UplinkDown, f.history.faults(facts, f.contacts(alive), facts.Neighbours)...)
+	neighbours := func() ([]hostnet.Neighbour, error) { return f.cfg.Neighbours(facts) }
+	f.cfg.Report.Scope("peers").Set(check.UplinkDown, f.history.faults(facts, f.contacts(alive), neighbours)...)
 	f.selectUplinks(alive, facts, now)
 }
 

@@ -44,7 +44,9 @@ func newFailover(uplinks ...string) (*Failover, *peerstest.Local, *fakeHost) {
 		Self: l.Self, Report: l.Report, Registry: l.Registry, Peers: l.Table, Host: h, Port: h,
 		Revocations: l.Revocations,
 	})
-	return New(Config{Report: l.Report, Registry: l.Registry, Peers: l.Table, Prober: h, Host: h, Discovery: d}), l, h
+	return New(Config{
+		Report: l.Report, Registry: l.Registry, Peers: l.Table, Prober: h, Host: h, Discovery: d, Neighbours: hostnet.Facts.Neighbours,
+	}), l, h
 }
 
 func TestPeerFailsOverToTheBackupUplinkAndBack(t *testing.T) {
