@@ -98,6 +98,7 @@ func TestOldIssuerBlocksWhatItWouldUndoUntilItIsRemoved(t *testing.T) {
 	withSecret(t, func(t *testing.T, w *world, _ core.Secret) {
 		key := statetest.Must(w.meshes[0].Trust().Authority())
 		w.must(w.meshes[1].Trust().Install(t.Context(), w.signed(1, core.PaperRequest{}, key))) // an issuer that is no signer
+		w.until(time.Minute, "the founder knows the issuer", func() bool { return len(w.meshes[0].Status().Self.Issuers) == 2 })
 		exit := core.WidenRequest{Gateway: "gw-site2", Roles: core.Roles{Exit: true}}
 		statetest.Must(w.meshes[0].WidenGrant(t.Context(), exit))
 		w.makeOld(1)
