@@ -136,7 +136,7 @@ func (c *cluster) applyAsPlanned(file string) {
 	planned := map[string][]phase.Change{}
 	for _, s := range kept.Steps {
 		for _, c := range s.Changes {
-			planned[s.ID] = append(planned[s.ID], phase.Change(c))
+			planned[s.ID] = append(planned[s.ID], phase.Change{What: c.What, From: c.From, To: c.To, Destroys: c.Destroys})
 		}
 	}
 	var last struct {

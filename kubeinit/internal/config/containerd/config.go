@@ -11,6 +11,7 @@ import (
 	"regexp"
 	"strings"
 
+	"github.com/pelletier/go-toml/v2"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/semver"
 )
 
@@ -21,7 +22,7 @@ const (
 	CNIConfigs = "/etc/cni/net.d"
 )
 
-const header = "# written by kubeinit; changes are overwritten\n"
+const header = "# kubeinit sets some of these keys, and keeps all others\n"
 
 // Config has the settings for config.toml. All other settings keep containerd's defaults.
 type Config struct {
@@ -31,6 +32,8 @@ type Config struct {
 	// ExtraTOML has the operator's settings. Render merges them into the file and drops the comments. ExtraTOML may not
 	// set a key that kubeinit sets. The names of its tables decide the schema of the file.
 	ExtraTOML string
+	// Existing is the host's present config.toml. Render keeps the keys in it that kubeinit does not set.
+	Existing []byte
 }
 
 // schema2 and schema3 are the format strings of config.toml in each schema. Their arguments are the sandbox image, and
@@ -73,16 +76,19 @@ SystemdCgroup = true
 // service. That service takes one directory, but by default it gets none or a list (containerd#12415, #12636).
 //
 // config_path conflicts with the older registry settings (containerd's hosts.md), so Render omits the table if
-// ExtraTOML has registry settings.
+// ExtraTOML or the existing file has registry settings.
 const registry = `
 [plugins.%q.registry]
-config_path = "/etc/containerd/certs.d"
+config_path = "` + registryDir + `"
 `
+
+const registryDir = "/etc/containerd/certs.d"
 
 // registryKey matches a table or a key named registry, but no comment or value.
 var registryKey = regexp.MustCompile(`(?m)^[^#=\n]*\bregistry\b`)
 
-// Render returns the content of config.toml. The error names every invalid field, or what is wrong with ExtraTOML.
+// Render returns the content of config.toml. The error names every invalid field, or what is wrong with ExtraTOML
+// or with the existing file.
 func Render(c Config) ([]byte, error) {
 	if err := c.check(); err != nil {
 		return nil, err
@@ -91,30 +97,42 @@ func Render(c Config) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	schema, err := chooseSchema(c.Version, extra)
+	host, err := readExisting(c.Existing, extra)
+	if err != nil {
+		return nil, err
+	}
+	schema, err := chooseSchema(c.Version, host.schema, extra)
 	if err != nil {
 		return nil, err
 	}
 	format, imagePlugin := schema2, criTable
 	cniSetting := `bin_dir = "` + CNIPlugins + `"`
-	if schema == 3 {
+	if schema >= 3 {
 		format, imagePlugin = schema3, imagesTable
 		if c.Version.Minor > 0 {
 			cniSetting = `bin_dirs = ["` + CNIPlugins + `"]` // since 2.1, where bin_dir is deprecated
 		}
 	}
 	text := fmt.Sprintf(format, c.Sandbox, cniSetting)
-	if !registryKey.MatchString(c.ExtraTOML) {
+	if !registryKey.MatchString(c.ExtraTOML) && !host.hasRegistry() {
 		text += fmt.Sprintf(registry, imagePlugin)
 	}
-	if c.ExtraTOML == "" {
-		return []byte(header + text), nil
-	}
-	merged, err := merge(text, extra)
+	settings, err := merge(text, extra)
 	if err != nil {
 		return nil, err
 	}
-	return append([]byte(header), merged...), nil
+	settings["version"] = int64(schema)
+	all, onlyOurs := host.keys, len(host.keys) == 0
+	overlay(all, settings)
+	record := recordOf(extra)
+	switch {
+	case host.says(all, record): // a new layout alone would restart containerd
+		return c.Existing, nil
+	case len(extra) == 0 && onlyOurs:
+		return []byte(header + text), nil
+	}
+	merged, err := toml.Marshal(all)
+	return append([]byte(header+record), merged...), err
 }
 
 func (c Config) check() error {

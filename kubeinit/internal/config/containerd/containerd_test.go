@@ -222,7 +222,7 @@ func TestSupported(t *testing.T) {
 func TestEveryVersionReadsCertsD(t *testing.T) {
 	for _, v := range []semver.Version{{Major: 1, Minor: 7, Patch: 24}, {Major: 2, Minor: 1, Patch: 9}, {Major: 2, Minor: 2, Patch: 1}, {Major: 2, Minor: 3, Patch: 7}} {
 		text, err := Render(Config{Version: v, Sandbox: "example.org/pause:3.10", ExtraTOML: "# for our registry\n"})
-		if err != nil || !strings.Contains(string(text), `config_path = '/etc/containerd/certs.d'`) {
+		if err != nil || !strings.Contains(string(text), `config_path = "/etc/containerd/certs.d"`) {
 			t.Errorf("containerd %v ignores the mirrors and CAs in certs.d: %v", v, err)
 		}
 	}

@@ -32,16 +32,13 @@ func parseExtra(text string) (table, error) {
 	return extra, nil
 }
 
-// merge returns one TOML document with the keys of kubeinit's own document and of extra. It refuses a value that both set.
-func merge(own string, extra table) ([]byte, error) {
+// merge returns one table with the keys of kubeinit's own document and of extra. It refuses a value that both set.
+func merge(own string, extra table) (table, error) {
 	var all table
 	if err := toml.Unmarshal([]byte(own), &all); err != nil {
 		return nil, err
 	}
-	if err := mergeTable(all, extra, ""); err != nil {
-		return nil, err
-	}
-	return toml.Marshal(all)
+	return all, mergeTable(all, extra, "")
 }
 
 // mergeTable adds the keys of from to into, recursively. prefix is the path of both tables, for error messages.

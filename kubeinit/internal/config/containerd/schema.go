@@ -29,7 +29,8 @@ var serverKeys = []string{
 //
 // A schema fits if extra has no setting that appears only in the tables of the other schema, because containerd would
 // ignore that setting. If no schema that v reads fits, the error names the settings.
-func chooseSchema(v semver.Version, extra table) (int, error) {
+// fixed, unless it is 0, is the schema of the settings that the host has already, and is then the only choice.
+func chooseSchema(v semver.Version, fixed int, extra table) (int, error) {
 	plugins, _ := extra["plugins"].(table)
 	cri, _ := plugins[criTable].(table)
 	// The serverKeys work in both schemas, so they must not influence the choice.
@@ -41,7 +42,18 @@ func chooseSchema(v semver.Version, extra table) (int, error) {
 	inSchema3 := slices.Concat(settings(runtime), settings(images))
 	onlyInSchema2 := missingFrom(inSchema3, inSchema2)
 	onlyInSchema3 := missingFrom(inSchema2, inSchema3)
+	ignored := onlyInSchema3
+	if fixed >= 3 {
+		ignored = onlyInSchema2
+	}
 	switch {
+	case fixed >= 3 && schemaOf(v) == 2:
+		return 0, fmt.Errorf("%s has version = %d, which containerd %s does not read; convert the file to version 2", File, fixed, v)
+	case fixed != 0 && len(ignored) > 0:
+		return 0, fmt.Errorf("extraToml: containerd would ignore %s, because %s has version = %d; use the tables of that version too",
+			strings.Join(ignored, ", "), File, fixed)
+	case fixed != 0:
+		return fixed, nil
 	case schemaOf(v) == 3 && len(onlyInSchema2) == 0:
 		return 3, nil
 	case len(onlyInSchema3) == 0:

@@ -54,7 +54,7 @@ var cases = []struct {
 		func(m *actiontest.Machine) { m.Put("/etc/x", "one\nold\nthree\n", 0o600, 5, 6) },
 		action.File{Path: "/etc/x", Content: []byte("one\nnew\nthree\n")},
 		[]phase.Change{
-			{What: "file /etc/x", To: "@@ -1,3 +1,3 @@\n one\n-old\n+new\n three"},
+			{What: "file /etc/x", To: "@@ -1,3 +1,3 @@\n one\n-old\n+new\n three", Edits: true},
 			{What: "mode of /etc/x", From: "0600", To: "0644"},
 			{What: "owner of /etc/x", From: "5:6", To: "0:0"},
 		},
@@ -69,13 +69,16 @@ var cases = []struct {
 		"secret file",
 		func(m *actiontest.Machine) { m.Put("/etc/key", "old secret", 0o644, 0, 0) },
 		action.File{Path: "/etc/key", Content: []byte("new secret"), Secret: true},
-		[]phase.Change{{What: "file /etc/key", From: "(secret)", To: "(secret)"}, {What: "mode of /etc/key", From: "0644", To: "0600"}},
+		[]phase.Change{
+			{What: "file /etc/key", From: "(secret)", To: "(secret)", Edits: true},
+			{What: "mode of /etc/key", From: "0644", To: "0600"},
+		},
 	},
 	{
 		"file instead of a link",
 		func(m *actiontest.Machine) { m.PutLink("/etc/x", "/run/x") },
 		action.File{Path: "/etc/x", Content: []byte("one\n")},
-		[]phase.Change{{What: "file /etc/x", From: "symbolic link to /run/x", To: "@@ -0,0 +1,1 @@\n+one"}},
+		[]phase.Change{{What: "file /etc/x", From: "symbolic link to /run/x", To: "@@ -0,0 +1,1 @@\n+one", Edits: true}},
 	},
 	{
 		"file to be absent",
@@ -105,8 +108,9 @@ var cases = []struct {
 		func(m *actiontest.Machine) { m.Put("/etc/hosts", "127.0.0.1 localhost", 0o664, 0, 7) },
 		action.Block{Path: "/etc/hosts", Mark: "us", Text: "10.0.0.1 a\n"},
 		[]phase.Change{{
-			What: `block "us" of /etc/hosts`,
-			To:   "@@ -0,0 +1,3 @@\n+# begin of us, written by kubeinit\n+10.0.0.1 a\n+# end of us",
+			What:  `block "us" of /etc/hosts`,
+			To:    "@@ -0,0 +1,3 @@\n+# begin of us, written by kubeinit\n+10.0.0.1 a\n+# end of us",
+			Edits: true,
 		}},
 	},
 	{
@@ -124,8 +128,9 @@ var cases = []struct {
 		},
 		action.Block{Path: "/etc/hosts", Mark: "us", Text: "new\n"},
 		[]phase.Change{{
-			What: `block "us" of /etc/hosts`,
-			To:   "@@ -1,3 +1,3 @@\n # begin of us, written by kubeinit\n-old\n+new\n # end of us",
+			What:  `block "us" of /etc/hosts`,
+			To:    "@@ -1,3 +1,3 @@\n # begin of us, written by kubeinit\n-old\n+new\n # end of us",
+			Edits: true,
 		}},
 	},
 	{
@@ -135,8 +140,9 @@ var cases = []struct {
 		},
 		action.Block{Path: "/etc/hosts", Mark: "us"},
 		[]phase.Change{{
-			What: `block "us" of /etc/hosts`,
-			To:   "@@ -1,3 +0,0 @@\n-# begin of us, written by kubeinit\n-old\n-# end of us",
+			What:  `block "us" of /etc/hosts`,
+			To:    "@@ -1,3 +0,0 @@\n-# begin of us, written by kubeinit\n-old\n-# end of us",
+			Edits: true,
 		}},
 	},
 	{
@@ -144,8 +150,9 @@ var cases = []struct {
 		func(m *actiontest.Machine) { m.Put("/etc/hosts", "127.0.0.1 localhost\n::1 api.planet\n", 0o644, 0, 0) },
 		action.Hosts{Mark: "cluster planet", Entries: []action.HostsEntry{{Addr: addr("127.0.0.1"), Names: []string{"api.planet", "x"}}}},
 		[]phase.Change{{
-			What: `block "cluster planet" of /etc/hosts`,
-			To:   "@@ -0,0 +1,3 @@\n+# begin of cluster planet, written by kubeinit\n+127.0.0.1 api.planet x\n+# end of cluster planet",
+			What:  `block "cluster planet" of /etc/hosts`,
+			To:    "@@ -0,0 +1,3 @@\n+# begin of cluster planet, written by kubeinit\n+127.0.0.1 api.planet x\n+# end of cluster planet",
+			Edits: true,
 		}},
 	},
 	{

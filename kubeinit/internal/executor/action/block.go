@@ -35,7 +35,7 @@ func (b Block) String() string { return fmt.Sprintf("block %q of %s", b.Mark, b.
 
 // Observe compares the block.
 func (b Block) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
-	text, _, err := b.read(ctx, h)
+	text, absent, err := b.read(ctx, h)
 	if err != nil {
 		return nil, err
 	}
@@ -43,7 +43,7 @@ func (b Block) Observe(ctx context.Context, h host.Host) ([]phase.Change, error)
 	if old == b.markedText() {
 		return nil, nil
 	}
-	return []phase.Change{{What: b.String(), To: diff([]byte(old), []byte(b.markedText()))}}, nil
+	return []phase.Change{{What: b.String(), To: diff([]byte(old), []byte(b.markedText())), Edits: !absent}}, nil
 }
 
 // hasValidMark reports whether the marker lines can delimit the block. Mark must be one line without surrounding space,

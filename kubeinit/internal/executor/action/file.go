@@ -53,7 +53,7 @@ func (f File) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) 
 	case err != nil:
 		return nil, err
 	case info.Mode&fs.ModeSymlink != 0:
-		return []phase.Change{{What: f.String(), From: "symbolic link to " + info.Link, To: f.planText(nil)}}, nil
+		return []phase.Change{{What: f.String(), From: "symbolic link to " + info.Link, To: f.planText(nil), Edits: true}}, nil
 	case !info.Mode.IsRegular():
 		return nil, fmt.Errorf("%s: %s exists and is not a regular file (%v)", h.Name(), f.Path, info.Mode)
 	}
@@ -68,7 +68,7 @@ func (f File) compare(ctx context.Context, h host.Host, info host.Info) ([]phase
 	}
 	var changes []phase.Change
 	if !bytes.Equal(data, f.Content) {
-		c := phase.Change{What: f.String(), To: f.planText(data)}
+		c := phase.Change{What: f.String(), To: f.planText(data), Edits: true}
 		if f.Secret {
 			c.From = phase.Secret
 		}

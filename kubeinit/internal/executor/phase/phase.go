@@ -49,6 +49,8 @@ type Change struct {
 	// Destroys says what is lost permanently. Every change that runs kubeadm reset, deletes a directory or replaces
 	// etcd's data sets this field; see Executor.Approve.
 	Destroys string `json:"destroys,omitempty"`
+	// Edits says that the change is to the content of a file that exists. Even the summary of a plan shows such a change.
+	Edits bool `json:"-"`
 }
 
 // String returns the change as "what: from -> to". The text is one line, unless a value contains a newline.

@@ -60,7 +60,7 @@ func (b *build) planFile(p phase.Plan) *plan.File {
 	for i, s := range p.Steps {
 		saved[i].ID = s.ID
 		for _, c := range s.Changes {
-			saved[i].Changes = append(saved[i].Changes, plan.Change(c))
+			saved[i].Changes = append(saved[i].Changes, plan.Change{What: c.What, From: c.From, To: c.To, Destroys: c.Destroys})
 		}
 	}
 	return plan.NewFile(b.decisions, saved)

@@ -52,7 +52,7 @@ func (s *packageSource) lacksPackages(f *facts.Facts, in *steps.Input) bool {
 }
 
 // fillInput sets the fields of in that depend on the source and on the nodes' facts: the bundle, the repository keys, each
-// node's resolver file and accept_ra settings, the programs that it lacks, and the version of containerd that it has or will get.
+// node's resolver file and accept_ra settings, the programs that it lacks, and the version and the configuration of its containerd.
 func (s *packageSource) fillInput(ctx context.Context, r *preflight.Report, in *steps.Input) error {
 	in.Bundle = s.bundle
 	in.BundleMissing = s.missing != nil
@@ -64,9 +64,10 @@ func (s *packageSource) fillInput(ctx context.Context, r *preflight.Report, in *
 	in.RPM = s.rpm
 	in.NoNFT = map[string]bool{}
 	in.NoPlugins = map[string]bool{}
-	var keysErr error
+	var keysErr, filesErr error
+	in.ContainerdFiles, filesErr = steps.FindContainerdFiles(ctx, s.inv, s.hosts)
 	in.RepositoryKeys, keysErr = s.repositoryKeys(ctx, r, in)
-	errs := []error{keysErr}
+	errs := []error{keysErr, filesErr}
 	for _, h := range s.inv.Nodes() {
 		hr := r.Host(h.Name)
 		if hr == nil || hr.Facts == nil {

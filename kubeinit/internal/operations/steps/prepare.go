@@ -1,13 +1,17 @@
 package steps
 
 import (
+	"context"
+	"errors"
 	"fmt"
+	"io/fs"
 	"net/netip"
 	"strings"
 
 	"github.com/planetmesh/planetmesh/kubeinit/internal/config/containerd"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/config/kubeadm"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/action"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 )
@@ -73,16 +77,18 @@ func (b *Builder) containerd(h *inventory.Host) {
 		return
 	}
 	if b.in.Inventory.ContainerdMode(h) != inventory.ContainerdExisting {
+		existing := b.in.ContainerdFiles[h.Name]
 		text, err := containerd.Render(containerd.Config{
 			Version:   version,
 			Sandbox:   kubeadm.PauseImage(b.cluster.Version, b.cluster.ImageRepository),
 			ExtraTOML: b.in.Inventory.Cluster.Containerd.ExtraTOML,
+			Existing:  existing.Content,
 		})
 		if err != nil {
 			b.fail(fmt.Errorf("%s: %w", h.Name, err))
 			return
 		}
-		file := action.File{Path: containerd.File, Content: text, Unit: unit.Name}
+		file := action.File{Path: containerd.File, Content: text, Mode: existing.Mode, Unit: unit.Name}
 		b.steps.Add(phase.Prepare, h.Name, "containerd.toml", file)
 		unit.Files = []action.File{file}
 	}
@@ -99,4 +105,26 @@ func (b *Builder) containerd(h *inventory.Host) {
 		b.steps.Add(phase.Prepare, h.Name, strings.ReplaceAll(d[1:], "/", "-"), action.Directory{Path: d, Mode: 0o711})
 	}
 	b.steps.Add(phase.Prepare, h.Name, "containerd", unit)
+}
+
+// FindContainerdFiles reads Input.ContainerdFiles from the connected nodes. The mode matters, because the file may have
+// the passwords of registries.
+func FindContainerdFiles(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host) (map[string]action.File, error) {
+	files := map[string]action.File{}
+	for _, node := range inv.Nodes() {
+		h := hosts[node.Name]
+		if h == nil {
+			continue
+		}
+		text, err := h.ReadFile(ctx, containerd.File)
+		if errors.Is(err, fs.ErrNotExist) {
+			continue
+		}
+		info, statErr := h.Stat(ctx, containerd.File)
+		if err := errors.Join(err, statErr); err != nil {
+			return nil, err
+		}
+		files[node.Name] = action.File{Content: text, Mode: info.Mode.Perm() & 0o644} // a symbolic link has all bits
+	}
+	return files, nil
 }

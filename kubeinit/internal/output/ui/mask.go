@@ -45,7 +45,8 @@ func (m *mask) text(s string) string {
 func (m *mask) changes(in []phase.Change) []phase.Change {
 	var out []phase.Change
 	for _, c := range in {
-		out = append(out, phase.Change{What: m.text(c.What), From: m.text(c.From), To: m.text(c.To), Destroys: m.text(c.Destroys)})
+		c.What, c.From, c.To, c.Destroys = m.text(c.What), m.text(c.From), m.text(c.To), m.text(c.Destroys)
+		out = append(out, c)
 	}
 	return out
 }

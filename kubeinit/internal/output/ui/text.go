@@ -83,7 +83,7 @@ func planText(p phase.Plan, color bool) string {
 // summaryHosts is the most hosts that a summary lists. The summary and the prompt after it then fit a terminal of 24 lines.
 const summaryHosts = 16
 
-// summaryText formats a plan without its single changes.
+// summaryText formats a plan without its single changes, except those to files that exist.
 func summaryText(p phase.Plan, color bool) string {
 	lines := hostLines(p)
 	hosts := textfmt.Count(len(lines), "host")
@@ -91,7 +91,30 @@ func summaryText(p phase.Plan, color bool) string {
 		lines = append(lines[:summaryHosts], "and "+textfmt.Count(more, "more host")+"\n")
 	}
 	total := fmt.Sprintf("%s on %s; --verbose shows each change\n", textfmt.Count(p.Changes(), "change"), hosts)
-	return "\n" + strings.Join(lines, "") + total + destructiveText(p, color)
+	return editsText(p, color) + "\n" + strings.Join(lines, "") + total + destructiveText(p, color)
+}
+
+// editsText shows the changes to files that exist. A change that several hosts share is shown once.
+func editsText(p phase.Plan, color bool) string {
+	var edits []phase.Change
+	hosts := map[phase.Change][]string{}
+	for _, s := range p.Steps {
+		for _, c := range s.Changes {
+			if !c.Edits {
+				continue
+			}
+			if hosts[c] == nil {
+				edits = append(edits, c)
+			}
+			hosts[c] = append(hosts[c], s.Host)
+		}
+	}
+	var b strings.Builder
+	for _, c := range edits {
+		b.WriteString(textfmt.Paint(color, textfmt.Bold, cli.Plain("on "+strings.Join(hosts[c], ", "))) + "\n")
+		writeChange(&b, c, color)
+	}
+	return b.String()
 }
 
 // hostLines returns a line for each host, with the number of its changes and their phases.

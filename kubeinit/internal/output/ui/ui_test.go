@@ -317,3 +317,14 @@ func TestReportIsTextForUsersAndARecordForPrograms(t *testing.T) {
 		}
 	}
 }
+
+func TestSummaryShowsOnlyTheChangesToFilesThatExist(t *testing.T) {
+	changes := []phase.Change{{What: "file /etc/old", To: "@@ -1 +1 @@\n-before\n+after", Edits: true}, {What: "file /etc/new", To: "+fresh"}}
+	var out bytes.Buffer
+	view := ui.New(&out, ui.Options{})
+	view.Summary(phase.Plan{Steps: []phase.PlanStep{{Host: "a", Changes: changes}, {Host: "b", Changes: changes}}})
+	view.Close()
+	if got := out.String(); strings.Count(got, "-before") != 1 || !strings.Contains(got, "on a, b") || strings.Contains(got, "/etc/new") {
+		t.Errorf("got\n%s", got)
+	}
+}
