@@ -23,6 +23,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/system/outfile"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/config/containerd"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/config/kubeadm"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 )
 
 // Creator collects the files of a bundle on the workstation, and writes the bundle. Its exported fields hold the options
@@ -105,8 +106,8 @@ func (c *Creator) Check() error {
 	if err != nil {
 		return cli.Hint(fmt.Errorf("--version %s: want a version including the patch level", c.Version), "--version 1.37.2")
 	}
-	if v.Minor < kubeadm.MinMinor || v.Minor > kubeadm.MaxMinor {
-		return fmt.Errorf("--version %s: want 1.%d to 1.%d", c.Version, kubeadm.MinMinor, kubeadm.MaxMinor)
+	if v.Minor < inventory.MinMinor {
+		return fmt.Errorf("--version %s: want 1.%d or later", c.Version, inventory.MinMinor)
 	}
 	if _, known := elfMachines[c.Arch]; !known {
 		return fmt.Errorf("--arch %s: want one of %s", c.Arch, strings.Join(slices.Sorted(maps.Keys(elfMachines)), ", "))

@@ -207,7 +207,7 @@ func TestSupported(t *testing.T) {
 		{35, semver.Version{Major: 1, Minor: 7, Patch: 30}, true},
 		{36, semver.Version{Major: 1, Minor: 7, Patch: 30}, true},
 		{37, semver.Version{Major: 1, Minor: 6, Patch: 20}, true},
-		{38, semver.Version{Major: 1, Minor: 7, Patch: 30}, false},
+		{38, semver.Version{Major: 1, Minor: 7, Patch: 30}, true},
 		{34, semver.Version{Major: 2, Minor: 0, Patch: 0}, true},
 		{37, semver.Version{Major: 2, Minor: 3, Patch: 7}, true},
 		{37, semver.Version{Major: 3, Minor: 0, Patch: 0}, false},

@@ -1,5 +1,5 @@
 // Package kubeadm generates the configuration files for kubeadm. It has small types of its own for the API version
-// kubeadm.k8s.io/v1beta4, which kubeadm 1.34 to 1.37 share. The package runs no program and opens no file.
+// kubeadm.k8s.io/v1beta4, which kubeadm 1.34 to 1.38 share. The package runs no program and opens no file.
 //
 // A new cluster gets whole files, from Init and Join. For a running cluster, the Amend methods edit the existing YAML.
 // They change only the settings that kubeinit manages, and report each change as a [Difference].

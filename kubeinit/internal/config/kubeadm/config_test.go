@@ -121,8 +121,7 @@ func TestFaultsAreReportedAtOnce(t *testing.T) {
 		node    func(*Node)
 		want    []string
 	}{
-		{"version", func(c *Cluster) { c.Version.Minor = 33 }, nil, []string{"1.34 to 1.37"}},
-		{"future version", func(c *Cluster) { c.Version.Minor = 38 }, nil, []string{"1.34 to 1.37"}},
+		{"version", func(c *Cluster) { c.Version.Minor = 33 }, nil, []string{"1.34 or later"}},
 		{"endpoint without port", func(c *Cluster) { c.Endpoint = "api.p" }, nil, []string{"name:port"}},
 		{"endpoint is an address", func(c *Cluster) { c.Endpoint = "10.0.0.1:6443" }, nil, []string{"could never change"}},
 		{"endpoint is an IPv6 address", func(c *Cluster) { c.Endpoint = "[::1]:6443" }, nil, []string{"could never change"}},

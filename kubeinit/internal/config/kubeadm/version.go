@@ -5,13 +5,8 @@ import (
 	"regexp"
 	"strings"
 
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/semver"
-)
-
-// The oldest and the newest minor version of Kubernetes 1 that kubeinit installs.
-const (
-	MinMinor = 34
-	MaxMinor = 37
 )
 
 var versionForm = regexp.MustCompile(`^v1\.(0|[1-9][0-9]{0,3})\.(0|[1-9][0-9]{0,3})(?:-([0-9A-Za-z.-]{1,40}))?(?:\+[0-9A-Za-z.-]{1,40})?$`)
@@ -28,8 +23,8 @@ func ParseVersion(text string) (semver.Version, error) {
 }
 
 func checkVersion(v semver.Version) error {
-	if v.Major != 1 || v.Minor < MinMinor || v.Minor > MaxMinor {
-		return fmt.Errorf("kubernetes %s: want 1.%d to 1.%d", v.Tag(), MinMinor, MaxMinor)
+	if v.Major != 1 || v.Minor < inventory.MinMinor {
+		return fmt.Errorf("kubernetes %s: want 1.%d or later", v.Tag(), inventory.MinMinor)
 	}
 	return nil
 }

@@ -44,7 +44,7 @@ var (
 	})
 	ContainerdOld = Preflight.declare(packageSubject, Check{
 		name:  "containerd-old",
-		cause: "containerd is too old (a warning if only a later Kubernetes version drops it).",
+		cause: "containerd is too old (a warning if it works, but upstream no longer supports it).",
 		fix:   "Upgrade containerd.",
 	})
 	ContainerdDown = Preflight.declare(packageSubject, Check{

@@ -61,10 +61,10 @@ type Draft struct {
 }
 
 // These are the candidate ranges for nodes, pods and Services, best first. No range of one list overlaps a range of
-// another list, so the three choices are independent.
+// another list, so the three choices are independent. The default networks of Google Cloud fill 10.128.0.0/9.
 var (
 	nodeRanges    = prefixes("10.77.0.0/24", "10.78.0.0/24", "172.27.77.0/24", "192.168.77.0/24")
-	podRanges     = append([]netip.Prefix{inventory.DefaultPodSupernet()}, prefixes("10.64.0.0/14", "172.20.0.0/14")...)
+	podRanges     = prefixes("10.64.0.0/14", "172.20.0.0/14", "10.128.0.0/14")
 	serviceRanges = append([]netip.Prefix{inventory.DefaultServiceSubnet()}, prefixes("10.97.0.0/16", "172.26.0.0/16")...)
 )
 

@@ -66,3 +66,15 @@ func TestMachinesThatAllowNoClusterAreRefused(t *testing.T) {
 		}
 	}
 }
+
+func TestPodsAvoidTheDefaultNetworksOfGoogleCloud(t *testing.T) {
+	ssh, _ := ParseTarget("192.0.2.1")
+	d, err := New("c", []Machine{{SSH: ssh, Large: true}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	inv, err := inventory.Parse("f", d.Text())
+	if err != nil || inv.Cluster.PodSupernet.Overlaps(netip.MustParsePrefix("10.128.0.0/9")) {
+		t.Errorf("%v\n%s", err, d.Text())
+	}
+}

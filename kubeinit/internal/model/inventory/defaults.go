@@ -5,10 +5,11 @@ import (
 	"net/netip"
 )
 
-// MinMinor and MaxMinor are the oldest and the newest minor version of Kubernetes 1 that kubeinit supports.
+// MinMinor and MaxMinor are the oldest and the newest minor version of Kubernetes 1 that kubeinit knows.
+// A newer version gets a warning.
 const (
 	MinMinor = 34
-	MaxMinor = 37
+	MaxMinor = 38
 )
 
 // These are the defaults of keys that the file omits.

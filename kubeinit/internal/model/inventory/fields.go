@@ -26,7 +26,7 @@ const (
 const (
 	wantName    = "a DNS label: lower-case letters, digits and \"-\", at most 63, such as master01"
 	wantAddress = "an address, such as 192.168.10.101"
-	wantVersion = "1.34, 1.35, 1.36 or 1.37, with or without a patch, such as 1.37 or 1.37.2"
+	wantVersion = "1.34 or later, with or without a patch, such as 1.37 or 1.37.2"
 	wantJump    = "the name of a host, or user@address:port"
 	wantTaint   = "key=value:Effect or key:Effect, where Effect is NoSchedule, PreferNoSchedule or NoExecute"
 	wantKey     = "an age public key, which begins with age1, as age-keygen -y KEYFILE prints it"

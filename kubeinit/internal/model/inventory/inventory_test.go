@@ -190,7 +190,6 @@ func TestFaultsAreNamedWithLineFieldAndFix(t *testing.T) {
 
 		{"cluster name", variant(t, "name: lab", "name: Lab_1"), `f:2: cluster.name: "Lab_1"; want ` + wantName},
 		{"version too old", cluster("version: 1.33"), "f:3: cluster.version: Kubernetes 1.33 is not supported; want " + wantVersion},
-		{"version too new", cluster("version: 1.38.0"), "f:3: cluster.version: Kubernetes 1.38.0 is not supported; want " + wantVersion},
 		{"version with a letter", cluster("version: v1.37"), `f:3: cluster.version: "v1.37"; want ` + wantVersion},
 		{"endpoint", cluster("endpoint: keepalived"), `f:3: cluster.endpoint: "keepalived"; want proxy or haproxy`},
 		{"haproxy without a host", cluster("endpoint: haproxy"), "f:3: cluster.endpoint: haproxy, and no host has the role loadbalancer; want a host with roles: [loadbalancer], or endpoint: proxy"},
@@ -366,7 +365,7 @@ func FuzzParse(f *testing.F) {
 			if err := inv.Validate(); err != nil {
 				t.Errorf("what Parse accepts, Validate refuses: %v", err)
 			}
-			if len(inv.With(ControlPlane)) == 0 || inv.MinorVersion() < MinMinor || inv.MinorVersion() > MaxMinor {
+			if len(inv.With(ControlPlane)) == 0 || inv.MinorVersion() < MinMinor {
 				t.Errorf("accepted without control plane or with version %q", inv.Cluster.Version)
 			}
 			for _, h := range inv.Hosts {
@@ -427,5 +426,24 @@ hosts:
 `
 	if _, err := Parse("f", []byte(text)); err != nil {
 		t.Error(err)
+	}
+}
+
+// parseWith parses an inventory of one host, whose section cluster has one more line.
+func parseWith(t *testing.T, line string) *Inventory {
+	t.Helper()
+	inv, err := Parse("f", []byte("cluster:\n  name: c\n  "+line+"\nsites: [{name: a, mesh: node}]\n"+
+		"hosts: [{name: cp1, site: a, nodeIP: 10.77.0.1, roles: [control-plane, worker], ssh: {address: 192.0.2.1}}]\n"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return inv
+}
+
+func TestNewerVersionIsOnlyAWarning(t *testing.T) {
+	for version, warnings := range map[string]int{"1.38.0": 0, "1.39": 1} {
+		if got := parseWith(t, "version: "+version).Warnings; len(got) != warnings {
+			t.Errorf("%s: %v", version, got)
+		}
 	}
 }

@@ -1,6 +1,7 @@
 package inventory
 
 import (
+	"fmt"
 	"net/netip"
 	"path/filepath"
 	"regexp"
@@ -80,9 +81,12 @@ func (p *parser) version(out *string) yamldoc.Read {
 			p.Fault(field, yamldoc.Quote(text), wantVersion)
 			return
 		}
-		if minor := semver.Minor(text); minor < MinMinor || minor > MaxMinor {
+		switch minor := semver.Minor(text); {
+		case minor < MinMinor:
 			p.Fault(field, "Kubernetes "+text+" is not supported", wantVersion)
 			return
+		case minor > MaxMinor:
+			p.Warn(field, fmt.Sprintf("this kubeinit knows Kubernetes only up to 1.%d", MaxMinor), "a newer kubeinit before you install "+text)
 		}
 		*out = text
 	}

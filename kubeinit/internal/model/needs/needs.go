@@ -23,8 +23,8 @@ type Need struct {
 	Package string
 	// Least is the oldest version of the program or kernel that works; empty if every version works.
 	Least string
-	// From and Until are the first and the last minor version of Kubernetes that have this need. 0 means no bound.
-	From, Until int
+	// From is the first minor version of Kubernetes that has this need.
+	From int
 	// Advice marks a recommendation: Kubernetes also runs if the need is not met.
 	Advice bool
 	// NFTables means that the need applies only if kube-proxy runs in nftables mode.
@@ -41,9 +41,8 @@ func Of(minor int, nftables bool) []Need {
 	var asked []Need
 	for _, n := range table {
 		hasBegun := n.From <= minor
-		hasEnded := n.Until != 0 && n.Until < minor
 		fitsProxyMode := nftables || !n.NFTables
-		if hasBegun && !hasEnded && fitsProxyMode {
+		if hasBegun && fitsProxyMode {
 			asked = append(asked, n)
 		}
 	}

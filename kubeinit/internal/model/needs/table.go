@@ -14,12 +14,9 @@ var table = []Need{
 	{Kind: Program, Name: "containerd", Package: "containerd", Why: "kubelet runs containers with it", Source: "kubernetes.io/docs/setup/production-environment/container-runtimes"},
 	{Kind: Program, Name: "containerd", Package: "containerd", Least: "1.6", Why: "kubelet needs CRI v1, which older versions lack", Source: "kubernetes#110618"},
 	{
-		Kind: Program, Name: "containerd", Package: "containerd", Least: "2.0", From: 36, Until: 37, Advice: true,
-		Why: "Kubernetes 1.38 drops support for containerd 1", Source: "kubernetes#139121, kubernetes#139122",
-	},
-	{
-		Kind: Program, Name: "containerd", Package: "containerd", Least: "2.0", From: 38,
-		Why: "kubelet asks the runtime for its cgroup driver, which containerd 1 does not report", Source: "kubernetes#139121, kubernetes#139122",
+		// The kubelet of 1.38.0-rc.0 still falls back to its configured cgroup driver, which containerd 1 does not report.
+		Kind: Program, Name: "containerd", Package: "containerd", Least: "2.0", From: 36, Advice: true,
+		Why: "upstream no longer supports containerd 1", Source: "containerd RELEASES.md, kubernetes#139121",
 	},
 	{Kind: Program, Name: "runc", Package: "runc", Why: "containerd starts the containers with it", Source: "containerd docs/getting-started.md"},
 	{Kind: Program, Name: "losetup", Package: "mount", Why: "kubelet attaches block volumes with it", Source: kubeadmPrograms},

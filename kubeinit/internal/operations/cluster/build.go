@@ -267,6 +267,7 @@ func (b *build) makeSteps(ctx context.Context, src *packageSource, program progr
 	if err := src.fillInput(ctx, &b.report, &in); err != nil {
 		return err
 	}
+	b.warnOfOldRuntime(&in)
 	if options.upgrade == nil { // an upgrade leaves the test bed as it is
 		if err := addAgentImages(ctx, b.inv, b.hosts, &in); err != nil {
 			return err
@@ -304,4 +305,18 @@ func (b *build) makeSteps(ctx context.Context, src *packageSource, program progr
 		b.steps, err = steps.All(in)
 	}
 	return err
+}
+
+// warnOfOldRuntime warns if the run installs containerd 1. The preflight checks see only a containerd that is installed.
+func (b *build) warnOfOldRuntime(in *steps.Input) {
+	var nodes []string
+	for _, h := range b.inv.Nodes() {
+		if in.NoContainerd[h.Name] && in.Containerd[h.Name].Major == 1 {
+			nodes = append(nodes, h.Name)
+		}
+	}
+	if len(nodes) > 0 {
+		b.warn("the source has only containerd 1 for " + strings.Join(nodes, ", ") +
+			", which works, but which upstream no longer supports; kubeinit keeps a containerd 2 that you install first")
+	}
 }

@@ -20,21 +20,20 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/upgrade"
 )
 
-// Kubernetes 1.38 gives up containerd 1.
 func TestContainerdIsRenewedWhereTheReleaseMustHaveIt(t *testing.T) {
 	for _, tt := range []struct {
 		name      string
 		source    inventory.Source
 		mode      string
-		minor     int
+		installed int // the minor version of containerd 1
 		candidate string
 		want      string // version, or a part of the error
 	}{
-		{"it may stay", inventory.SourceAPT, inventory.ContainerdManaged, 37, "2.1.4~ds1-3", ""},
-		{"from the archive", inventory.SourceAPT, inventory.ContainerdManaged, 38, "2.1.4~ds1-3", "2.1.4~ds1-3"},
-		{"the archive has none", inventory.SourceAPT, inventory.ContainerdManaged, 38, "1.7.24~ds1-6", "source apt has no newer one"},
-		{"left to others", inventory.SourceAPT, inventory.ContainerdExisting, 38, "2.1.4~ds1-3", "needs 2.0 or later"},
-		{"preinstalled", inventory.SourcePreinstalled, inventory.ContainerdManaged, 38, "2.1.4~ds1-3", "needs 2.0 or later"},
+		{"it may stay", inventory.SourceAPT, inventory.ContainerdManaged, 7, "2.1.4~ds1-3", ""},
+		{"from the archive", inventory.SourceAPT, inventory.ContainerdManaged, 5, "2.1.4~ds1-3", "2.1.4~ds1-3"},
+		{"the archive has none", inventory.SourceAPT, inventory.ContainerdManaged, 5, "1.5.9~ds1-6", "source apt has no newer one"},
+		{"left to others", inventory.SourceAPT, inventory.ContainerdExisting, 5, "2.1.4~ds1-3", "want 1.6"},
+		{"preinstalled", inventory.SourcePreinstalled, inventory.ContainerdManaged, 5, "2.1.4~ds1-3", "want 1.6"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			inv := newInventory(tt.source, "1.37", "")
@@ -42,8 +41,8 @@ func TestContainerdIsRenewedWhereTheReleaseMustHaveIt(t *testing.T) {
 			m := hosttest.NewFake("m")
 			m.OnOutput("apt-cache policy containerd", "containerd:\n  Installed: 1.7.24~ds1-6\n  Candidate: "+tt.candidate+"\n")
 			s := &packageSource{inv: inv, hosts: map[string]host.Host{"m": m}}
-			in := steps.Input{Containerd: map[string]semver.Version{"m": {Major: 1, Minor: 7, Patch: 24}}}
-			got, err := s.runtimeUpgrades(t.Context(), &in, tt.minor)
+			in := steps.Input{Containerd: map[string]semver.Version{"m": {Major: 1, Minor: tt.installed, Patch: 24}}}
+			got, err := s.runtimeUpgrades(t.Context(), &in, 38)
 			if err != nil {
 				if tt.want == "" || !strings.Contains(err.Error(), tt.want) {
 					t.Errorf("refused with %v, want %q", err, tt.want)

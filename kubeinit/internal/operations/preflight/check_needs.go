@@ -87,8 +87,8 @@ func (k *hostChecker) checkPrograms() {
 			continue
 		}
 		isRuntime := n.Name == "containerd" || n.Name == "runc"
-		if isRuntime && !preinstalled && k.inv.ContainerdMode(k.host) != inventory.ContainerdExisting {
-			continue // kubeinit installs the runtime
+		if isRuntime && !preinstalled && k.inv.ContainerdMode(k.host) != inventory.ContainerdExisting && !n.Advice {
+			continue // kubeinit installs the runtime, but does not replace one that works
 		}
 		v, installed := k.facts.Versions[n.Name]
 		// A need without a version asks that the program is installed. A need with a version applies only to an installed program.

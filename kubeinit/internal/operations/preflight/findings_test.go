@@ -284,7 +284,10 @@ func TestFindings(t *testing.T) {
 		{"package missing", func(x *scenario) { delete(x.facts("node01").Versions, "runc") }, "package-missing", fault, "node01", "no runc", "apt-get install runc"},
 		{"minimal image", func(x *scenario) { delete(x.facts("node01").Versions, "losetup") }, "package-missing", fault, "node01", "no losetup: kubelet attaches block volumes", "apt-get install mount"},
 		{"package of another version", func(x *scenario) { x.facts("node01").Versions["kubelet"] = "1.36.4" }, "package-version", fault, "node01", "kubelet 1.36.4, and the inventory says 1.37", "kubelet=1.37"},
-		{"old containerd", func(x *scenario) { x.facts("node01").Versions["containerd"] = "1.7.28" }, "containerd-old", warning, "node01", "1.7.28, and Kubernetes 1.38 drops support for containerd 1", "containerd 2.0"},
+		{
+			"old containerd", func(x *scenario) { x.facts("node01").Versions["containerd"] = "1.7.28" },
+			"containerd-old", warning, "node01", "1.7.28, and upstream no longer supports containerd 1", "containerd 2.0",
+		},
 		{"leftovers", func(x *scenario) { x.facts("node01").Leftovers = []string{"/etc/kubernetes/kubelet.conf"} }, "leftovers", fault, "node01", "/etc/kubernetes/kubelet.conf", "kubeadm reset"},
 		{"same host name", func(x *scenario) { x.facts("node01").Hostname = "node02" }, "hostname-duplicate", warning, "node01,node02", "have the same host name, node02", "set-hostname"},
 		{"same machine ID", func(x *scenario) { x.facts("node01").MachineID = x.facts("node04").MachineID }, "machine-id-duplicate", fault, "node01,node04", "machine ID", "systemd-machine-id-setup"},

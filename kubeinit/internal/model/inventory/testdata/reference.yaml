@@ -6,7 +6,7 @@
 
 cluster:
   name: planet             # a DNS label; the endpoint of the API is api.planet
-  version: "1.37"          # default; 1.34 to 1.37, also with a patch: 1.37.2
+  version: "1.37"          # default; 1.34 or later, also with a patch: 1.37.2
   endpoint: haproxy        # HAProxy on the load-balancer host; default: proxy, a small proxy on every host
   externalNames:           # further names and addresses in the certificate of the API servers
     - api.planet.example.org
