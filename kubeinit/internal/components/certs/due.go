@@ -15,6 +15,10 @@ import (
 // renewBefore is how long before their expiry certificates are renewed.
 const renewBefore = 60 * 24 * time.Hour
 
+// urgentBefore is how long before their expiry certificates are renewed even if etcd is not healthy. The restart may then cost
+// the quorum for a moment, but the expiry would end it for good.
+const urgentBefore = 14 * 24 * time.Hour
+
 // Due lists the hosts whose certificates have to be renewed now.
 type Due struct {
 	ControlPlanes []string // control planes

@@ -17,7 +17,7 @@ import (
 // Renew has kubeadm renew the certificates of the named control planes (all if names is empty), and restarts the components.
 //
 // To keep the API available, Renew works on one host and one pod at a time, each after the previous one is ready. etcd must
-// be healthy before each host.
+// be healthy before each host, unless the host's certificates are about to expire.
 //
 // If no API server responds at the start, as when all certificates have expired, there is no availability to protect.
 // Renew then skips these checks, and waits for the API servers only after the last host.
@@ -62,7 +62,7 @@ func Renew(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.
 // renewingFile exists meanwhile, so that FindDue notices an interrupted renewal.
 func (r *renewal) renew(ctx context.Context, entry *inventory.Host, h host.Host) error {
 	if r.apiWasUp {
-		if err := r.api.CheckEtcd(ctx); err != nil {
+		if err := r.checkEtcd(ctx, h); err != nil {
 			return err
 		}
 	}
@@ -95,6 +95,19 @@ func (r *renewal) renew(ctx context.Context, entry *inventory.Host, h host.Host)
 		r.log(fmt.Sprintf("%s: %s restarted", entry.Name, p.Name))
 	}
 	return h.Remove(ctx, renewingFile)
+}
+
+// checkEtcd fails if etcd is not healthy, and the renewal on h can wait.
+func (r *renewal) checkEtcd(ctx context.Context, h host.Host) error {
+	err := r.api.CheckEtcd(ctx)
+	if err == nil {
+		return nil
+	}
+	if e, _ := ReadExpiries(ctx, h); !e.EndsWithin(ControlPlane, urgentBefore) { // an unknown expiry is not urgent
+		return err
+	}
+	r.log(fmt.Sprintf("%s: renewing all the same, because the certificates are about to expire: %v", h.Name(), err))
+	return nil
 }
 
 // restartScript restarts a static pod. The kubelet stops a pod whose manifest disappears, so the script moves the manifest

@@ -13,6 +13,7 @@ import (
 	"sync"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/google/go-cmp/cmp"
 
@@ -120,6 +121,18 @@ func TestUnhealthyEtcdIsLeftAlone(t *testing.T) {
 	}
 	if len(r.done) > 0 {
 		t.Errorf("did %q", r.done)
+	}
+}
+
+func TestDeadMemberDoesNotLetCertificatesExpire(t *testing.T) {
+	for left, renews := range map[time.Duration]bool{15 * oneDay: false, 13 * oneDay: true} {
+		r := newRenewing(t)
+		f := r.fakes["master01"]
+		f.On("kubectl * endpoint health --cluster", kubetest.Exits(1, "https://192.168.10.103:2379 is unhealthy"))
+		f.OnOutput("sh -c * kubeinit-certificates *", listed(kubetest.NewCA(t), "/etc/kubernetes/scheduler.conf", "scheduler", left))
+		if err := r.renew(t, "master01"); (err == nil) != renews || slices.Equal(r.done, turn("master01")) != renews {
+			t.Errorf("%v left: did %q, %v", left, r.done, err)
+		}
 	}
 }
 

@@ -26,8 +26,12 @@ func RenewOwn(ctx context.Context, cluster string, h host.Host, address netip.Ad
 	// A node does not have the inventory, so the renewal works on an inventory with only this host.
 	inv := &inventory.Inventory{Hosts: []inventory.Host{{Name: h.Name(), NodeIP: address, Roles: []inventory.Role{inventory.ControlPlane}}}}
 	api := kube.NewClient(inv, map[string]host.Host{h.Name(): h}, "")
+	err := renewPlane(ctx, cluster, inv, h, log)
+	if err == nil { // after a boot, the API server may still be starting
+		err = kube.WaitReady(ctx, kube.ReadyTimeout, &inv.Hosts[0], h)
+	}
 	return errors.Join(
-		renewPlane(ctx, cluster, inv, h, log),
+		err,
 		exchangeServing(ctx, h, log), // asks for the renewal of this node's own serving certificate
 		signServing(ctx, api, log),
 		exchangeServing(ctx, h, log), // installs that certificate in the same run
@@ -45,8 +49,13 @@ func renewPlane(ctx context.Context, cluster string, inv *inventory.Inventory, h
 		log(reason)
 	}
 	// Renew only while the API answers, unless the certificates themselves may be what keeps the API down.
-	if _, err := kube.NewClient(inv, hosts, "").ReadyControlPlane(ctx); err != nil && !due.Broken {
-		return fmt.Errorf("the renewal waits until the API answers, because a restore may be under way: %w", err)
+	if !due.Broken {
+		if err := kube.Poll(ctx, kube.ReadyTimeout, func() error {
+			_, err := kube.NewClient(inv, hosts, "").ReadyControlPlane(ctx)
+			return err
+		}); err != nil {
+			return fmt.Errorf("the renewal waits until the API answers, because a restore may be under way: %w", err)
+		}
 	}
 	lock, _, err := phase.Acquire(ctx, h, phase.LockOptions{Cluster: cluster, Holder: Unit})
 	if err != nil {

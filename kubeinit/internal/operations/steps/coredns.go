@@ -124,7 +124,8 @@ func hasReadyNode(nodes []kubeobj.Node, zone string) bool {
 }
 
 // dnsSpread is the action that moves CoreDNS replicas to zones that have none. The scheduler never moves a pod, so a site
-// that joins later, was down or was drained would otherwise stay without a replica.
+// that joins later, was down or was drained would otherwise stay without a replica. If only one zone can run replicas,
+// each node counts as a zone, so that DNS survives the loss of a node.
 type dnsSpread struct {
 	api  *kube.Client
 	warn func(string) // may be nil
@@ -157,6 +158,17 @@ func takesDNS(n kubeobj.Node) bool {
 		}
 	}
 	return true
+}
+
+// hasOneZone reports whether all nodes that can run CoreDNS are in the same zone.
+func hasOneZone(nodes []kubeobj.Node) bool {
+	zones := map[string]bool{}
+	for _, n := range nodes {
+		if takesDNS(n) {
+			zones[n.Metadata.Labels[kubeadm.ZoneLabel]] = true
+		}
+	}
+	return len(zones) == 1
 }
 
 // settledNodes lists the nodes, after waiting until no ready node has the taint not-ready. A replica that is deleted earlier
@@ -196,8 +208,12 @@ func (s *dnsSpread) read(ctx context.Context) (dnsPlacement, error) {
 	zoneOf := map[string]string{} // by node name
 	missing := map[string]bool{}  // the zones that could run a replica and have none
 	served := map[string]bool{}   // the zones with a ready replica
+	byNode := hasOneZone(nodes)
 	for _, n := range nodes {
 		zone := n.Metadata.Labels[kubeadm.ZoneLabel]
+		if byNode {
+			zone = n.Metadata.Name
+		}
 		zoneOf[n.Metadata.Name] = zone
 		if zone != "" && takesDNS(n) {
 			missing[zone] = true

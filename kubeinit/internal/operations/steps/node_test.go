@@ -123,9 +123,11 @@ func TestCoreDNSMovesToAZoneWithoutAReplica(t *testing.T) {
 		spec            string        // keeps pods away from node b
 		lasts           time.Duration // until node b takes pods
 		firstFails      bool          // the first replica is not ready from then on
+		oneZone         bool
 		moves, warnings int
 	}{
 		"free":                        {spec: `{}`, moves: 1},
+		"one zone":                    {spec: `{}`, oneZone: true, moves: 1},
 		"full":                        {spec: `{}`, lasts: time.Hour, moves: 3, warnings: 1},
 		"cordoned":                    {spec: `{"unschedulable":true}`, lasts: time.Hour},
 		"tainted":                     {spec: `{"taints":[{"key":"gpu","effect":"NoSchedule"}]}`, lasts: time.Hour},
@@ -136,6 +138,9 @@ func TestCoreDNSMovesToAZoneWithoutAReplica(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			h, second, warnings := kubetest.NewPlane(t, "master01"), "a", 0
 			node := `{"metadata":{"name":%q,"labels":{"topology.kubernetes.io/zone":%[1]q}},"spec":%s,` + ready + `}`
+			if tt.oneZone {
+				node = strings.Replace(node, `zone":%[1]q`, `zone":"z"`, 1)
+			}
 			free := time.Now().Add(tt.lasts)
 			h.On("kubectl * get nodes *", func(context.Context, hosttest.Call) hosttest.Result {
 				spec := "{}"

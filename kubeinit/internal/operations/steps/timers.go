@@ -47,9 +47,11 @@ func (b *Builder) timers(h *inventory.Host) {
 		timer(certs.Unit, "Renew the serving certificate of the kubelet", "", hourly, renew)
 		return
 	}
-	// Each control plane has another hour of the day, and its run ends within that hour, so that no two control planes
-	// restart together. For the same reason, the timer does not catch up after a boot.
-	timer(certs.Unit, "Renew the certificates of this control plane", "", fmt.Sprintf("OnCalendar=*-*-* %02d:17 UTC", (index+1)%24), renew)
+	// Each control plane has its own minute of the hour and its own delay after a boot, so that no two restart together.
+	// The cluster lock cannot order them, because each control plane takes only its own lock file.
+	minute := index * 60 / len(b.controlPlanes())
+	when := fmt.Sprintf("OnBootSec=%ds\nOnCalendar=*:%02d UTC\nAccuracySec=5s", 20+index*300, minute)
+	timer(certs.Unit, "Renew the certificates of this control plane", "", when, renew)
 
 	// Every control plane gets the backup timer, but its service runs only if the schedule file exists. That file is written
 	// if the inventory has backup settings, and is removed otherwise.
