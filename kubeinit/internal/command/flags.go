@@ -62,7 +62,7 @@ func addDestructiveFlags(cmd *cobra.Command, c *cluster.Consent) {
 }
 
 func addNoBackup(cmd *cobra.Command, c *cluster.Consent) {
-	cmd.Flags().BoolVar(&c.NoBackup, "no-backup", false, "do not save a backup before data of a control plane is destroyed")
+	cmd.Flags().BoolVar(&c.NoBackup, "no-backup", false, "save no backup, not even before data of a control plane is destroyed")
 }
 
 func addIdentity(cmd *cobra.Command, file *string) {

@@ -1,6 +1,7 @@
 package command
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"strings"
@@ -65,8 +66,8 @@ func reportFindings(cmd *cobra.Command, s status.Cluster) error {
 	return cli.Faults(errors.Join(errs...))
 }
 
-// printStatus prints tables of the nodes, the etcd members and the mesh certificates, and then the steps that the operator
-// still has to do by hand.
+// printStatus prints tables of the nodes, the etcd members, the mesh certificates and the backups, and then the steps that the
+// operator still has to do by hand.
 //
 // Nodes and etcd members supply some of the text, and must not be able to send escape sequences to the terminal.
 // report.New and orDash therefore replace control characters.
@@ -108,6 +109,14 @@ func printStatus(cmd *cobra.Command, s status.Cluster) {
 	if !s.MeshCertificate.IsZero() {
 		fmt.Fprintln(w, "\nMESH ISSUERS\tMESH CERTIFICATES")
 		fmt.Fprintf(w, "%s\t%s\n", orDash(strings.Join(s.MeshIssuers, ", ")), validUntil(s.MeshCertificate))
+	}
+	fmt.Fprintln(w, "\nLAST BACKUP ON\tAGE\tFILE")
+	for _, b := range s.Backups {
+		age := max(0, time.Since(b.Saved))
+		fmt.Fprintf(w, "%s\t%dh %02dm\t%s\n", cmp.Or(b.Host, "this workstation"), int(age.Hours()), int(age.Minutes())%60, report.New(b.File))
+	}
+	if len(s.Backups) == 0 {
+		fmt.Fprintln(w, "none found\t–\tkubeinit apply saves one")
 	}
 	_ = w.Flush() // package cli reports write errors
 	for _, h := range s.Manual {

@@ -139,7 +139,7 @@ var firstYear = []event{
 	{
 		title:    "all control planes and the recovery file are lost, and the backup is restored while a worker is down",
 		powerOff: []string{"node03"}, reinstall: "master01",
-		prepare:  "rm *.recovery; sed -i '/name: cp2/d' cluster.yaml; cp laptop/cluster.age laptop/.config/kubeinit/backup.key .",
+		prepare:  "rm *.recovery; sed -i '/name: cp2/d' cluster.yaml; cp laptop/cluster.age .config/kubeinit/backup.key .",
 		commands: []string{"kubeinit restore -f cluster.yaml --from cluster.age --identity backup.key"},
 		check:    "serves && kube get configmap older && ! kube get configmap newer",
 	},

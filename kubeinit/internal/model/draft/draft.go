@@ -58,6 +58,8 @@ type Draft struct {
 	podSupernet, services netip.Prefix
 	// APIs are the addresses at which the workstation reaches the control planes, as far as they are known.
 	APIs []string
+	// BackupKey is the age public key to which scheduled backups are encrypted. Without it, the inventory has none.
+	BackupKey string
 }
 
 // These are the candidate ranges for nodes, pods and Services, best first. No range of one list overlaps a range of

@@ -20,6 +20,9 @@ func (d *Draft) Text() []byte {
 	line("  source: packages")
 	line("  packageRepository: https://pkgs.k8s.io")
 	line("  encryptSecrets: true")
+	if d.BackupKey != "" {
+		line("  backup: {recipients: [%s]} # each control plane saves a backup every day", d.BackupKey)
+	}
 	line("  podSupernet: %s # no host, not even a later one, may have a network in this range", d.podSupernet)
 	if d.services != inventory.DefaultServiceSubnet() {
 		line("  serviceSubnet: %s # a host has a route into the default range", d.services)

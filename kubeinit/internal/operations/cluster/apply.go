@@ -20,7 +20,7 @@ type Apply struct {
 	KeepFailed bool   // do not roll back a host that failed
 }
 
-// Run plans the changes, asks for confirmation and makes the changes.
+// Run plans the changes, asks for confirmation and makes the changes. It then saves a backup.
 func (a *Apply) Run(ctx context.Context, c Console) error {
 	return a.sessionWithSelection().withSession(ctx, c, func(ctx context.Context, s *session) error {
 		if err := s.checkAddresses(ctx); err != nil {
@@ -29,7 +29,13 @@ func (a *Apply) Run(ctx context.Context, c Console) error {
 		if err := a.renewCertificates(ctx, s); err != nil {
 			return err
 		}
-		return a.converge(ctx, s, buildOptions{})
+		if err := a.converge(ctx, s, buildOptions{}); err != nil {
+			return err
+		}
+		if !s.consent.NoBackup {
+			s.saveCurrentBackup(ctx)
+		}
+		return nil
 	})
 }
 

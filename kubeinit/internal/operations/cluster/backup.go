@@ -17,6 +17,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/backup"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/etcd"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/ownership"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 )
 
@@ -151,7 +152,7 @@ func (s *session) defaultRecipients(identity string) (to []age.Recipient, genera
 	if generated && len(to) > 0 {
 		s.warn("generated the backup key " + file)
 	} else if generated {
-		s.warn("generated the backup key " + file + "; keep a copy on another machine: no backup can be read without it")
+		s.warn(generatedKeyWarning(file))
 	}
 	all := append(slices.Clip(to), own)
 	// age does not mix post-quantum keys with other keys. A trial encryption shows whether the recipients fit together.
@@ -186,4 +187,38 @@ func (s *session) saveAutomaticBackup(ctx context.Context) (string, error) {
 	}
 	s.warn("saved a backup for kubeinit restore: " + file)
 	return file, nil
+}
+
+func generatedKeyWarning(file string) string {
+	return "generated the backup key " + file + "; keep a copy on another machine: no backup can be read without it"
+}
+
+// currentBackupFile returns the path of the backup that each apply leaves on the workstation. The name has a part of the
+// CA's hash, because a later cluster may get the same name.
+func (s *session) currentBackupFile(ctx context.Context) (string, error) {
+	for _, h := range controlPlanes(s.inv, s.hosts) {
+		text, _ := h.ReadFile(ctx, ownership.CAFile) // another control plane may have the file
+		if hashes := ownership.Hashes(text); len(hashes) > 0 {
+			name := fmt.Sprintf("backups/%s-%.8s.age", s.inv.Cluster.Name, strings.TrimPrefix(hashes[0], "sha256:"))
+			return userFile(s.console.Env, "XDG_STATE_HOME", ".local/state", name)
+		}
+	}
+	return "", errors.New("no control plane has " + ownership.CAFile)
+}
+
+// saveCurrentBackup leaves a backup on the workstation, which outlives the control planes. A failure is only a warning,
+// because the cluster is complete, and status names the age of the last backup.
+func (s *session) saveCurrentBackup(ctx context.Context) {
+	file, err := s.currentBackupFile(ctx)
+	if err == nil {
+		err = os.MkdirAll(filepath.Dir(file), 0o700)
+	}
+	if err == nil {
+		_, err = s.saveBackup(ctx, backup.Destination{File: file}, "")
+	}
+	if err != nil {
+		s.warn(fmt.Sprintf("the cluster is complete, but this run has saved no backup; run kubeinit backup: %v", err))
+		return
+	}
+	s.warn("saved a backup for kubeinit restore: " + file)
 }

@@ -1,6 +1,8 @@
 package cluster
 
 import (
+	"errors"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -93,5 +95,27 @@ func TestBackupAlwaysHasTheInventorysRecipients(t *testing.T) {
 		if err != nil || generated != step.generated || len(to) != step.recipients || strings.Contains(out.String(), "generated") != step.generated {
 			t.Errorf("step %d: %v, %v, %q", i, to, err, out)
 		}
+	}
+}
+
+func TestStatusFindsOnlyTheBackupOfThisCluster(t *testing.T) {
+	on := newSite(t, "1.36")
+	s, _ := on.session(Consent{})
+	setCA := func() {
+		if err := on.fakes["m1"].WriteFile(t.Context(), ownership.CAFile, kubetest.NewCA(t).Server(1), 0o644); err != nil {
+			t.Fatal(err)
+		}
+	}
+	setCA()
+	file, err := s.currentBackupFile(t.Context())
+	if err := errors.Join(err, os.MkdirAll(filepath.Dir(file), 0o700), os.WriteFile(file, nil, 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	if got := s.currentBackup(t.Context()); got == nil || got.File != file {
+		t.Errorf("got %v, want %s", got, file)
+	}
+	setCA()
+	if got := s.currentBackup(t.Context()); got != nil {
+		t.Errorf("a later cluster of the same name has %v", got)
 	}
 }

@@ -13,6 +13,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/internal/system/outfile"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/backup"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/draft"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
@@ -58,6 +59,9 @@ func (o *Init) Run(ctx context.Context, c Console, show func(text []byte)) (err 
 	if err != nil {
 		return cli.Faults(cli.Hint(err, "use other machines, or write the inventory by hand"))
 	}
+	if d.BackupKey, err = backupKey(c); err != nil {
+		return err
+	}
 	if _, err := inventory.Parse(o.File, d.Text()); err != nil {
 		return fmt.Errorf("the inventory would be invalid, and was not written: %w", err)
 	}
@@ -73,6 +77,19 @@ func (o *Init) Run(ctx context.Context, c Console, show func(text []byte)) (err 
 		c.Warn("kubectl will not reach the API from this workstation; set expose: [api] and externalNames: [ADDRESS] in " + o.File)
 	}
 	return nil
+}
+
+// backupKey returns the public key of the workstation's backup key, which it generates if there is none.
+func backupKey(c Console) (string, error) {
+	file, err := identityFile(c.Env, "")
+	if err != nil {
+		return "", err
+	}
+	key, generated, err := backup.RecipientOf(file)
+	if generated {
+		c.Warn(generatedKeyWarning(file))
+	}
+	return fmt.Sprint(key), err
 }
 
 // check refuses bad arguments before a login. It returns an inventory that has only the logins, each named by its argument.

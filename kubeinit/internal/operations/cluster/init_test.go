@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strconv"
 	"strings"
 	"testing"
@@ -67,8 +68,9 @@ func TestInitWritesAnInventoryFromWhatItMeasures(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	golden.Check(t, "init.yaml", text)
-	if !strings.Contains(warnings, "between 203.0.113.10 and home.example.org is unknown") {
+	golden.Check(t, "init.yaml", regexp.MustCompile(`age1\w{58}`).ReplaceAll(text, []byte("KEY")))
+	if !strings.Contains(warnings, "between 203.0.113.10 and home.example.org is unknown") ||
+		!strings.Contains(warnings, "generated the backup key") {
 		t.Errorf("warnings: %q", warnings)
 	}
 }

@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"context"
+	"os"
 	"slices"
 
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight"
@@ -23,7 +24,9 @@ func Status(ctx context.Context, c Console, file string, ignore []string, show f
 		// The network tests run kubeinit on the nodes, so each node needs a kubeinit binary for its CPU architecture.
 		// The errors are dropped, because status.Read reports a node without such a binary as a finding.
 		binaries, _ := w.findAgents(ctx, s.inv, s.hosts)
-		state, err := status.Read(ctx, status.Config{File: file, Inventory: s.inv, Hosts: s.hosts, Decisions: decisions, Programs: binaries})
+		state, err := status.Read(ctx, status.Config{
+			File: file, Inventory: s.inv, Hosts: s.hosts, Decisions: decisions, Programs: binaries, Backup: s.currentBackup(ctx),
+		})
 		if err != nil {
 			return err
 		}
@@ -34,4 +37,17 @@ func Status(ctx context.Context, c Console, file string, ignore []string, show f
 		}
 		return show(state)
 	})
+}
+
+// currentBackup returns the backup that the last apply has left on this workstation, or nil if none is found.
+func (s *session) currentBackup(ctx context.Context) *status.Backup {
+	file, err := s.currentBackupFile(ctx)
+	if err != nil {
+		return nil
+	}
+	info, err := os.Stat(file)
+	if err != nil {
+		return nil
+	}
+	return &status.Backup{File: file, Saved: info.ModTime()}
 }

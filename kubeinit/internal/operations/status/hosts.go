@@ -106,6 +106,7 @@ func (k *checker) checkHostOutput(h *inventory.Host, output string) {
 			number, file, _ := strings.Cut(what, " ")
 			if seconds, err := strconv.Atoi(number); err == nil && schedule != nil && path.Dir(file) == schedule.Directory {
 				backupAge = time.Duration(max(0, seconds)) * time.Second
+				k.state.Backups = append(k.state.Backups, Backup{Host: h.Name, File: file, Saved: time.Now().Add(-backupAge)})
 			}
 		}
 	}

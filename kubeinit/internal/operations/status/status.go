@@ -40,10 +40,19 @@ type Cluster struct {
 	// empty unless a site has mesh: node.
 	MeshIssuers     []string  `json:"meshIssuers,omitempty"`
 	MeshCertificate time.Time `json:"meshCertificate,omitzero"`
+	// Backups are the last scheduled backup of each control plane, and the backup that the last apply has left on the workstation.
+	Backups []Backup `json:"backups,omitempty"`
 	// Manual are the outstanding steps with which the operator routes the pods of a site behind an OpenVPN router.
 	Manual []mesh.ManualSteps `json:"byHand,omitempty"`
 	// Findings have the form of those of kubeinit check.
 	Findings []preflight.Finding `json:"faults"`
+}
+
+// Backup says where a backup is, and when it was saved.
+type Backup struct {
+	Host  string    `json:"host,omitempty"` // empty for the workstation
+	File  string    `json:"file"`
+	Saved time.Time `json:"saved"`
 }
 
 // Node is the state of a node of the inventory, which may not have joined yet, or of a node that only the cluster knows.
@@ -78,6 +87,8 @@ type Config struct {
 	Decisions *plan.Decisions      // nil if the cluster has none
 	// Programs has this kubeinit's binary for the CPU architecture of each node, by host name.
 	Programs map[string]steps.Program
+	// Backup is the backup that the last apply has left on the workstation, or nil.
+	Backup *Backup
 }
 
 // Read queries the hosts and the API, and returns the state of the cluster with its findings. A failure of the API is not
@@ -85,6 +96,9 @@ type Config struct {
 func Read(ctx context.Context, c Config) (s Cluster, err error) {
 	api := kube.NewClient(c.Inventory, c.Hosts, "") // No control plane is preferred.
 	s = Cluster{Version: Version, Nodes: []Node{}, Members: []etcd.Member{}}
+	if c.Backup != nil {
+		s.Backups = []Backup{*c.Backup}
+	}
 	for _, h := range c.Inventory.Nodes() {
 		s.Nodes = append(s.Nodes, Node{Name: h.Name, Listed: true})
 	}

@@ -6,7 +6,9 @@ cluster:
   source: packages
   packageRepository: https://pkgs.k8s.io
   encryptSecrets: true
-  # The API (TCP 6443) answers at the public addresses, for kubectl. With [], Kubernetes answers only in the mesh.
+  backup: {recipients: [KEY]} # each control plane saves a backup every day
+  podSupernet: 10.64.0.0/14 # no host, not even a later one, may have a network in this range
+  # The API (TCP 6443) answers at externalNames, for kubectl. With [], Kubernetes answers only in the mesh.
   expose: [api]
   externalNames: ["203.0.113.10"]
 
