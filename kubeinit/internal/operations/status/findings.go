@@ -258,9 +258,9 @@ func (k *checker) checkAddons(ctx context.Context) {
 			k.kubeinit("apply"))
 	case err != nil:
 		k.add(check.NotChecked, warning, "", fmt.Sprintf("the NetworkPolicies are unknown: %v", err), k.kubeinit("status"))
-	case len(policies) > 0: // This is only a warning, because the administrator may run another engine.
+	case len(policies) > 0:
 		first := policies[0].Metadata
-		k.add(check.PolicyUnenforced, warning, "",
+		k.add(check.PolicyUnenforced, fault, "",
 			fmt.Sprintf("kubeinit's pod network does not enforce the cluster's NetworkPolicies, such as %s/%s", first.Namespace, first.Name),
 			"set networkPolicy: true in "+k.File+", then "+k.kubeinit("apply"))
 	}

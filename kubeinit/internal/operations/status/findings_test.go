@@ -113,7 +113,7 @@ func TestEachFaultIsNamedWithItsFix(t *testing.T) {
 		}, "fault addon-down", "describe daemonset"},
 		"NetworkPolicy": {func(s *scripted) {
 			s.on("kubectl * get networkpolicies *", `{"items":[{"metadata":{"name":"deny"}}]}`)
-		}, "warning policy-unenforced", "networkPolicy: true"},
+		}, "fault policy-unenforced", "networkPolicy: true"},
 		"engine deleted": {func(s *scripted) { s.Inventory.Cluster.NetworkPolicy = true }, "fault policy-unenforced", "kubeinit apply"},
 		"CoreDNS":        {func(s *scripted) { s.on("kubectl * get deployment coredns -o json", `{"spec":{"replicas":2}}`) }, "fault service CoreDNS", "kube-dns"},
 		"pod network": {func(s *scripted) {

@@ -44,18 +44,51 @@ func engineImage(c *inventory.Cluster) string {
 	return image
 }
 
-// networkPolicy adds the steps that install or remove the engine. after is the ID of the step that they wait for.
+// networkPolicy adds the steps that install or remove the engine. While nothing enforces NetworkPolicies, the API refuses
+// them, so the refusal comes before the engine goes, and goes after the engine has come. after is the ID of the step that they wait for.
 func (b *Builder) networkPolicy(after string) {
+	c := &b.in.Inventory.Cluster
 	first := b.controlPlanes()[0].Name
-	if !b.in.Inventory.Cluster.NetworkPolicy {
-		b.steps.Add(phase.Policy, first, engine, &noEngine{b.api}, after)
+	add := func(name string, a phase.Action) { after = b.steps.Add(phase.Policy, first, name, a, after) }
+	noEngine := &noObjects{b.api, "NetworkPolicy engine", engine, []string{"daemonset", "serviceaccount", "clusterrolebinding", "clusterrole"}}
+	switch {
+	case c.NetworkPolicy:
+		for _, h := range b.in.Inventory.Nodes() {
+			b.steps.Add(phase.Prepare, h.Name, "nft_queue", checkNFQueue())
+		}
+		add(engine, &engineDaemonSet{objects{api: b.api, name: "NetworkPolicy engine", text: engineObjects(engineImage(c))}})
+	case c.CNI.Mode == inventory.CNIRoutes:
+		add(refusal, &objects{api: b.api, name: refusalTitle, text: []byte(refusalObjects)})
+		add(engine, noEngine)
 		return
+	default: // Enforcement is up to the other pod network.
+		add(engine, noEngine)
 	}
-	for _, h := range b.in.Inventory.Nodes() {
-		b.steps.Add(phase.Prepare, h.Name, "nft_queue", checkNFQueue())
-	}
-	b.steps.Add(phase.Policy, first, engine, &engineDaemonSet{objects{api: b.api, name: "NetworkPolicy engine", text: engineObjects(engineImage(&b.in.Inventory.Cluster))}}, after)
+	add(refusal, &noObjects{b.api, refusalTitle, refusal, []string{"validatingadmissionpolicy", "validatingadmissionpolicybinding"}})
 }
+
+// The admission policy that refuses new NetworkPolicies. Existing ones can still be changed and deleted.
+const (
+	refusal        = "kubeinit-no-network-policies"
+	refusalTitle   = "refusal of NetworkPolicies"
+	refusalObjects = `apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata: {name: ` + refusal + `, labels: {` + managedBy + `: kubeinit}}
+spec:
+  matchConstraints:
+    resourceRules:
+      - {apiGroups: [networking.k8s.io], apiVersions: ["*"], resources: [networkpolicies], operations: [CREATE]}
+  validations:
+    - expression: "false"
+      reason: Forbidden
+      message: "nothing enforces NetworkPolicies in this cluster; set networkPolicy: true in the inventory, and run kubeinit apply"
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata: {name: ` + refusal + `, labels: {` + managedBy + `: kubeinit}}
+spec: {policyName: ` + refusal + `, validationActions: [Deny]}
+`
+)
 
 // checkNFQueue returns a check that the kernel has the module nft_queue, which hands packets to the engine. The check does
 // not load the module, because nft does so.
@@ -137,29 +170,35 @@ func (d *engineDaemonSet) Verify(ctx context.Context, h host.Host) error {
 	return nil
 }
 
-// noEngine removes an engine that kubeinit installed.
-type noEngine struct{ api *kube.Client }
+// noObjects removes objects that kubeinit installed. The nftables rules of the engine's pods stay, but accept all packets when
+// no engine runs.
+type noObjects struct {
+	api         *kube.Client
+	title, name string   // name is that of all the objects
+	kinds       []string // the first kind shows whether the objects are installed
+}
 
 // String is the title of the step.
-func (*noEngine) String() string { return "no NetworkPolicy engine" }
+func (n *noObjects) String() string { return "no " + n.title }
 
-// Observe reports a change if the engine's DaemonSet exists and has kubeinit's label.
-func (n *noEngine) Observe(ctx context.Context, _ host.Host) ([]phase.Change, error) {
-	out, err := n.api.Kubectl(ctx, "-n", "kube-system", "get", "daemonset", "-l", managedBy+"=kubeinit", "--field-selector", "metadata.name="+engine, "-o", "name")
+// Observe reports a change if the first object exists and has kubeinit's label.
+func (n *noObjects) Observe(ctx context.Context, _ host.Host) ([]phase.Change, error) {
+	out, err := n.api.Kubectl(ctx, "-n", "kube-system", "get", n.kinds[0],
+		"-l", managedBy+"=kubeinit", "--field-selector", "metadata.name="+n.name, "-o", "name")
 	notInstalled := err == nil && strings.TrimSpace(out) == ""
 	if notInstalled || errors.Is(err, kube.ErrNoCluster) {
 		return nil, nil
 	}
-	return []phase.Change{{What: "NetworkPolicy engine", From: "installed", To: "removed"}}, err
+	return []phase.Change{{What: n.title, From: "installed", To: "removed"}}, err
 }
 
-// Apply deletes the engine's objects. The nftables rules of its pods stay, but accept all packets when no engine runs.
-func (n *noEngine) Apply(ctx context.Context, _ host.Host, _ func(string)) error {
+// Apply deletes the objects.
+func (n *noObjects) Apply(ctx context.Context, _ host.Host, _ func(string)) error {
 	if err := requireJournal(ctx); err != nil {
 		return err
 	}
-	for _, what := range []string{"daemonset", "serviceaccount", "clusterrolebinding", "clusterrole"} {
-		if _, err := n.api.Kubectl(ctx, "-n", "kube-system", "delete", what, engine, "--ignore-not-found"); err != nil {
+	for _, kind := range n.kinds {
+		if _, err := n.api.Kubectl(ctx, "-n", "kube-system", "delete", kind, n.name, "--ignore-not-found"); err != nil {
 			return err
 		}
 	}
@@ -167,7 +206,7 @@ func (n *noEngine) Apply(ctx context.Context, _ host.Host, _ func(string)) error
 }
 
 // Verify observes again.
-func (n *noEngine) Verify(ctx context.Context, h host.Host) error { return action.Verify(ctx, h, n) }
+func (n *noObjects) Verify(ctx context.Context, h host.Host) error { return action.Verify(ctx, h, n) }
 
 // Undo does nothing: the change is removed with the cluster.
-func (*noEngine) Undo(context.Context, host.Host) error { return nil }
+func (*noObjects) Undo(context.Context, host.Host) error { return nil }
