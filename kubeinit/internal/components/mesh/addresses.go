@@ -56,9 +56,6 @@ func addressesOf(inv *inventory.Inventory, h *inventory.Host) addresses {
 // dnsName matches a name with a domain, which meshd accepts. A name without a domain may be an alias of ssh_config.
 var dnsName = regexp.MustCompile(`^([a-z0-9_]([a-z0-9_-]{0,61}[a-z0-9_])?\.)+[a-z]([a-z0-9-]{0,61}[a-z0-9])?\.?$`)
 
-// cgnatRange is the shared address space of carrier-grade NAT (RFC 6598), which some VPNs use too.
-var cgnatRange = netip.MustParsePrefix("100.64.0.0/10")
-
 // underlayOf derives from the SSH address of a member where other machines may reach its meshd. endpoint is "" if the SSH
 // address is of no use for that. public says that the endpoint is a DNS name or a public address, without a jump host.
 func underlayOf(h *inventory.Host) (endpoint string, public bool) {
@@ -76,7 +73,7 @@ func underlayOf(h *inventory.Host) (endpoint string, public bool) {
 	if !a.IsGlobalUnicast() || a.Zone() != "" || a == h.NodeIP {
 		return "", false
 	}
-	return netip.AddrPortFrom(a, meshPort).String(), direct && !a.IsPrivate() && !cgnatRange.Contains(a)
+	return netip.AddrPortFrom(a, meshPort).String(), direct && !inventory.IsPrivate(a)
 }
 
 // addressMark names kubeinit's block in meshd.yaml. The rest of the file belongs to the administrator.

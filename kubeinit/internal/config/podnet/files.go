@@ -75,10 +75,7 @@ func renderTable(rules []string, filter string, routes []byte) (file []byte, mar
 
 // masqueradeRule returns the nftables rule that gives pods the node's address for traffic that leaves the mesh.
 func (n Network) masqueradeRule(me Node) string {
-	family := "ip"
-	if me.Range.Addr().Is6() {
-		family = "ip6"
-	}
+	family := familyOf(me.Range.Addr())
 	var inside []string
 	for _, p := range n.noNATDestinations(me) {
 		if p.Addr().Is4() == me.Range.Addr().Is4() {

@@ -1,6 +1,7 @@
 package podnet
 
 import (
+	"cmp"
 	"fmt"
 	"net/netip"
 	"slices"
@@ -23,7 +24,14 @@ type Filter struct {
 	Pods, Services netip.Prefix
 	ControlPlane   bool
 	Exposed        inventory.Exposure // the listeners that stay open to connections from outside the mesh
+	// APIAddresses limit an exposed API to these addresses. Without any, it answers at all addresses.
+	APIAddresses []netip.Addr
+	// Interface is the name of meshd's interface; empty means meshd's default.
+	Interface string
 }
+
+// defaultInterface is meshd's default (core.DefaultInterface).
+const defaultInterface = "pm0"
 
 // FilterOf returns the filter of a node. The filter is zero if the node's site has a gateway or no mesh, or if the cluster
 // filters nothing (d.Exposed is nil).
@@ -31,7 +39,10 @@ func FilterOf(inv *inventory.Inventory, d plan.Decisions, h *inventory.Host) Fil
 	if d.Exposed == nil || inv.Site(h.Site).Mesh != inventory.MeshNode {
 		return Filter{}
 	}
-	return Filter{Address: h.NodeIP, Pods: d.PodSupernet, Services: d.ServiceSubnet, ControlPlane: h.IsControlPlane(), Exposed: d.Exposed}
+	return Filter{
+		Address: h.NodeIP, Pods: d.PodSupernet, Services: d.ServiceSubnet, ControlPlane: h.IsControlPlane(),
+		Exposed: d.Exposed, APIAddresses: inv.Cluster.PrivateAPIAddresses(),
+	}
 }
 
 // IsZero reports whether the filter has no rules.
@@ -58,10 +69,7 @@ func (f Filter) chain(ownCNI bool) string {
 	if f.IsZero() {
 		return ""
 	}
-	family := "ip"
-	if f.Address.Is6() {
-		family = "ip6"
-	}
+	family := familyOf(f.Address)
 	toCluster := fmt.Sprintf("ct original %s daddr { %s, %s }", family, f.Address, f.Services)
 	rules := []string{
 		"type filter hook prerouting priority -90; policy accept;",
@@ -72,10 +80,8 @@ func (f Filter) chain(ownCNI bool) string {
 	if ownCNI {
 		toPods := fmt.Sprintf("ct original %s daddr %s", family, f.Pods)
 		rules = append(rules, `iifname "`+Bridge+`" accept`)
-		for _, kind := range []string{"tun", "wireguard"} { // not by name, because meshd.yaml can rename the interface
-			fromMesh := fmt.Sprintf(" meta iifkind %q accept", kind)
-			rules = append(rules, toPods+fromMesh, toCluster+fromMesh)
-		}
+		fromMesh := fmt.Sprintf(" iifname %q accept", cmp.Or(f.Interface, defaultInterface))
+		rules = append(rules, toPods+fromMesh, toCluster+fromMesh)
 		rules = append(rules, toPods+" drop", toCluster+" ct status dnat drop")
 	} else { // neither the interfaces nor the addresses of the pods are known
 		rules = append(rules, toCluster+" accept")
@@ -88,10 +94,30 @@ func (f Filter) chain(ownCNI bool) string {
 	if f.ControlPlane {
 		closePorts(etcdPorts, "etcd")
 		closePorts(apiPort, inventory.ExposeAPI)
+		rules = append(rules, f.limitAPI()...)
 	}
 	closePorts(kubeletPort, inventory.ExposeKubelet)
 	closePorts(kubeProxyHealthPort, inventory.ExposeNodePorts)
 	return "\tchain " + FilterChain + " {\n\t\t" + strings.Join(rules, "\n\t\t") + "\n\t}\n"
+}
+
+// limitAPI returns the rules that close an exposed API at all addresses but f.APIAddresses.
+func (f Filter) limitAPI() (rules []string) {
+	if !f.Exposed.Has(inventory.ExposeAPI) || len(f.APIAddresses) == 0 {
+		return nil
+	}
+	for _, a := range f.APIAddresses {
+		rules = append(rules, fmt.Sprintf("%s daddr %s tcp dport %s accept", familyOf(a), a, apiPort))
+	}
+	return append(rules, "tcp dport "+apiPort+" fib daddr type local drop")
+}
+
+// familyOf returns nft's name of an address's family.
+func familyOf(a netip.Addr) string {
+	if a.Is6() {
+		return "ip6"
+	}
+	return "ip"
 }
 
 // closedMark returns the end of the rule that closes a listener. Unfiltered finds the rule by this text.

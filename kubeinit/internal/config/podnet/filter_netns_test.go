@@ -5,6 +5,8 @@ package podnet
 import (
 	"fmt"
 	"net/netip"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -56,7 +58,7 @@ func TestNeighbourReachesOnlyWhatIsExposed(t *testing.T) {
 				}
 			}
 			n := network()
-			n.Filter = Filter{netip.MustParseAddr("10.77.0.1"), n.Supernet, n.Services, true, exposed}
+			n.Filter = filterWith(n, exposed)
 			out := newNode(t, n, n.Nodes[0].Name)(probeFromLAN + strings.Join(targets, " ") + "\nnft list table inet " + Table)
 			reached, listing, _ := strings.Cut(out, "table")
 			got := strings.Fields(reached)
@@ -69,5 +71,50 @@ func TestNeighbourReachesOnlyWhatIsExposed(t *testing.T) {
 				t.Errorf("expose: %s: the listing shows %s:\n%s", exposed, open, listing)
 			}
 		})
+	}
+}
+
+func filterWith(n Network, exposed inventory.Exposure) Filter {
+	return Filter{Address: netip.MustParseAddr("10.77.0.1"), Pods: n.Supernet, Services: n.Services, ControlPlane: true, Exposed: exposed}
+}
+
+func TestAPIAnswersOnlyAtItsPrivateAddresses(t *testing.T) {
+	t.Parallel()
+	n := network()
+	n.Filter = filterWith(n, inventory.Exposure{inventory.ExposeAPI})
+	private := n.Nodes[0].Address
+	n.Filter.APIAddresses = []netip.Addr{private}
+	want := private.String() + "/6443"
+	if got := newNode(t, n, n.Nodes[0].Name)(probeFromLAN + want + " 203.0.113.1/6443 2001:db8::1/6443"); got != want+"\n" {
+		t.Errorf("the neighbour reaches %q, want %q", got, want)
+	}
+}
+
+func TestOnlyTheInterfaceOfMeshdCountsAsTheMesh(t *testing.T) {
+	t.Parallel()
+	for name, want := range map[string]string{"lan0": "10.128.0.5/80\n", "pm0": ""} {
+		n := network()
+		n.Filter = filterWith(n, inventory.Exposure{})
+		n.Filter.Interface = name
+		if got := newNode(t, n, n.Nodes[0].Name)(probeFromLAN + "10.128.0.5/80"); got != want {
+			t.Errorf("meshd has %s: a client on lan0 reaches %q, want %q", name, got, want)
+		}
+	}
+}
+
+func TestFilterSurvivesAFlush(t *testing.T) {
+	t.Parallel()
+	n := network()
+	dir := t.TempDir()
+	for _, f := range FilterFiles(filterWith(n, inventory.Exposure{}), true) {
+		if err := os.WriteFile(filepath.Join(dir, filepath.Base(f.Path)), f.Data, f.Mode); err != nil {
+			t.Fatal(err)
+		}
+	}
+	hold := "setsid " + dir + "/filter hold >/dev/null 2>&1 &\ntrap \"kill -TERM -$!\" EXIT\n" +
+		"timeout 20 " + dir + "/filter await\nnft flush ruleset\n"
+	got := newNode(t, n, n.Nodes[0].Name)(hold + probeFromLAN + "203.0.113.1/22 203.0.113.1/10250 10.128.0.5/80")
+	if got != "203.0.113.1/22\n" {
+		t.Errorf("the neighbour reaches %q", got)
 	}
 }

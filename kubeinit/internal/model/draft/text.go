@@ -32,7 +32,7 @@ func (d *Draft) Text() []byte {
 		line("  expose: []")
 		line("  # externalNames: [ADDRESS]")
 	} else {
-		line("  # The API (TCP 6443) answers at the public addresses, for kubectl. With [], Kubernetes answers only in the mesh.")
+		line("  # The API (TCP 6443) answers at externalNames, for kubectl. With [], Kubernetes answers only in the mesh.")
 		line("  expose: [api]")
 		line(`  externalNames: ["%s"]`, strings.Join(d.APIs, `", "`))
 	}

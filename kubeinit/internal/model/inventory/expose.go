@@ -1,6 +1,7 @@
 package inventory
 
 import (
+	"net/netip"
 	"slices"
 	"strings"
 
@@ -78,4 +79,22 @@ func (c *checker) exposure() {
 	if c.inv.Cluster.Expose != nil && len(c.inv.Members()) == 0 {
 		c.Warn("cluster.expose", "no site has mesh: node, and nodes behind a gateway always answer in their LAN", "no expose")
 	}
+}
+
+// PrivateAPIAddresses returns ExternalNames if all of them are private addresses. An exposed API then answers only there. For
+// any other name the result is nil, because a provider's NAT or DNS may lead that name to any address of a control plane.
+func (c *Cluster) PrivateAPIAddresses() (addresses []netip.Addr) {
+	for _, name := range c.ExternalNames {
+		a, err := netip.ParseAddr(name)
+		if err != nil || !IsPrivate(a.Unmap()) {
+			return nil
+		}
+		addresses = append(addresses, a.Unmap())
+	}
+	return addresses
+}
+
+// IsPrivate reports whether an address is private, or in the shared range of carrier-grade NAT (RFC 6598), which some VPNs use too.
+func IsPrivate(a netip.Addr) bool {
+	return a.IsPrivate() || netip.MustParsePrefix("100.64.0.0/10").Contains(a)
 }

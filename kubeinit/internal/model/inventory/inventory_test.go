@@ -447,3 +447,13 @@ func TestNewerVersionIsOnlyAWarning(t *testing.T) {
 		}
 	}
 }
+
+func TestOnlyPrivateNamesLimitTheAPI(t *testing.T) {
+	for names, want := range map[string]int{
+		`[192.168.1.2, 100.64.0.9, "fd00::1"]`: 3, "[192.168.1.2, 203.0.113.1]": 0, "[192.168.1.2, api.example.org]": 0,
+	} {
+		if got := parseWith(t, "externalNames: "+names).Cluster.PrivateAPIAddresses(); len(got) != want {
+			t.Errorf("%s: %v", names, got)
+		}
+	}
+}

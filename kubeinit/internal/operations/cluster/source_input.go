@@ -61,6 +61,7 @@ func (s *packageSource) fillInput(ctx context.Context, r *preflight.Report, in *
 	in.ResolvConf = map[string]string{}
 	s.recordPackageManagers(r)
 	in.AcceptRA = map[string]map[string]string{}
+	in.MeshInterface = map[string]string{}
 	in.RPM = s.rpm
 	in.NoNFT = map[string]bool{}
 	in.NoPlugins = map[string]bool{}
@@ -75,6 +76,9 @@ func (s *packageSource) fillInput(ctx context.Context, r *preflight.Report, in *
 		}
 		in.ResolvConf[h.Name] = hr.Facts.ResolvConf()
 		in.AcceptRA[h.Name] = hr.Facts.AcceptRA()
+		if m := hr.Facts.Mesh; m != nil {
+			in.MeshInterface[h.Name] = m.Interface
+		}
 		_, hasNFT := hr.Facts.Versions["nft"]
 		in.NoNFT[h.Name] = !hasNFT
 		in.NoPlugins[h.Name] = len(hr.Facts.MissingPlugins) > 0

@@ -44,7 +44,7 @@ func (b *Builder) otherNetwork() {
 		b.steps.Add(phase.PodNet, first.Name, "manifest", &objects{api: b.api, name: "manifest " + c.Manifest, text: b.in.Manifest}, b.joined(first))
 	}
 	for _, h := range b.in.Inventory.Nodes() {
-		filter := podnet.FilterOf(b.in.Inventory, b.in.Decisions, h)
+		filter := b.filterOf(h)
 		hasNFT := !b.in.NoNFT[h.Name] || cluster.Source.Packaged() // With packages, this run installs a missing nft.
 		switch {
 		case hasNFT && !b.in.FormerPodNetwork[h.Name]:
@@ -56,6 +56,28 @@ func (b *Builder) otherNetwork() {
 			b.in.Warn(h.Name + " keeps the rules of kubeinit's former pod network, whatever cluster.expose says; reset the host, and apply")
 		}
 	}
+}
+
+// filterOf returns the filter that closes a node's ports outside the mesh.
+func (b *Builder) filterOf(h *inventory.Host) podnet.Filter {
+	filter := podnet.FilterOf(b.in.Inventory, b.in.Decisions, h)
+	filter.Interface = b.in.MeshInterface[h.Name]
+	return filter
+}
+
+// filter adds the steps that load a node's filter while the host is prepared, and so before kubeadm starts a listener.
+func (b *Builder) filter(h *inventory.Host) {
+	files := podnet.FilterFiles(b.filterOf(h), b.in.Inventory.Cluster.CNI.Mode == inventory.CNIRoutes)
+	if len(files) == 0 || b.in.FormerPodNetwork[h.Name] { // otherNetwork warns of the second case
+		return
+	}
+	unit := action.Unit{Name: podnet.FilterService, Enabled: action.Yes, Active: action.Yes}
+	for _, f := range files {
+		file := action.File{Path: f.Path, Content: f.Data, Mode: f.Mode, Unit: unit.Name}
+		unit.Files = append(unit.Files, file)
+		b.steps.Add(phase.Prepare, h.Name, path.Base(f.Path), file)
+	}
+	b.steps.Add(phase.Prepare, h.Name, "filter-service", unit)
 }
 
 // FindFormerPodNetwork returns the nodes that have kubeinit's pod network although the inventory names another CNI. That
@@ -79,7 +101,7 @@ func FindFormerPodNetwork(ctx context.Context, inv *inventory.Inventory, hosts m
 func (b *Builder) nodeNetwork(h *inventory.Host) {
 	network := b.network
 	network.Program = b.in.Program(h.Name).Path()
-	network.Filter = podnet.FilterOf(b.in.Inventory, b.in.Decisions, h)
+	network.Filter = b.filterOf(h)
 	files, err := podnet.Files(network, h.Name, b.second...)
 	b.fail(err)
 	b.networkFiles(h, files)

@@ -37,6 +37,7 @@ func (b *Builder) prepare(h *inventory.Host) {
 	b.steps.Add(phase.Prepare, h.Name, "sysctl", sysctl, beforeForwarding...)
 	add("inotify", action.SysctlMinimum{Name: "inotify", Values: inotifyLimits})
 	b.packages(h)
+	b.filter(h)
 	b.containerd(h)
 	b.images(h)
 	b.agentImage(h)

@@ -51,6 +51,8 @@ type Input struct {
 	RepositoryKeys map[bool][]byte
 	// ResolvConf is the resolver file for the pods of each node.
 	ResolvConf map[string]string
+	// MeshInterface is the name of meshd's interface on the nodes on which meshd runs.
+	MeshInterface map[string]string
 	// AcceptRA are the kernel parameters with which each node keeps its routes from IPv6 router advertisements.
 	AcceptRA map[string]map[string]string
 	// Bundle provides the programs and the images if the inventory's source is inventory.SourceBundle.

@@ -23,6 +23,8 @@ type Status struct {
 		Granted []netip.Prefix `json:"granted"` // the prefixes that the gateway may announce
 		Issuer  bool           `json:"issuer"`  // the gateway holds an intermediate CA key
 		Issuers []string       `json:"issuers"` // the gateways that can renew this gateway's certificate
+		// Interface is the name of the network interface.
+		Interface string `json:"interface"`
 		// NotAfter is when the gateway's certificate expires.
 		NotAfter time.Time `json:"notAfter"`
 		// Excluded says why the gateway is no longer a member; it is empty for a member.

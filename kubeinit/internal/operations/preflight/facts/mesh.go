@@ -19,6 +19,8 @@ type Mesh struct {
 	MTU       int            `json:"mtu,omitempty"`
 	Announced []netip.Prefix `json:"announced,omitempty"`
 	Routes    []MeshRoute    `json:"routes,omitempty"`
+	// Interface is the name of meshd's network interface.
+	Interface string `json:"interface,omitempty"`
 	// Standby are the announced prefixes for which another gateway of the site is active.
 	Standby []netip.Prefix `json:"standby,omitempty"`
 	Peers   []MeshPeer     `json:"peers,omitempty"`
@@ -51,6 +53,7 @@ func parseMesh(data []byte) (*Mesh, error) {
 		return nil, fmt.Errorf("status of meshd has version %d, want 1", s.Version)
 	}
 	m := &Mesh{Name: s.Mesh.Name, ID: s.Mesh.ID, Site: s.Self.Site, Gateway: s.Self.Gateway, MTU: s.Self.MTU, Excluded: s.Self.Excluded}
+	m.Interface = s.Self.Interface
 	for _, p := range s.Peers {
 		m.Peers = append(m.Peers, MeshPeer(p))
 	}
