@@ -20,12 +20,15 @@ func TestOptions(t *testing.T) {
 		c.on(h, "printf '%s_proxy="+httpProxy+"\\n' http https >> /etc/environment")
 	}
 	c.before = c.snapshots()
-	c.writeInventory([]byte(strings.Replace(c.inventoryWith(master02), "gateways: [gw10]", `gateways: [gw10], httpProxy: "`+httpProxy+`"`, 1)))
+	text := strings.Replace(c.inventoryWith(master02), "cluster:\n", "cluster:\n"+plainSecrets, 1)
+	c.writeInventory([]byte(strings.Replace(text, "gateways: [gw10]", `gateways: [gw10], httpProxy: "`+httpProxy+`"`, 1)))
 	c.runScenarios([]scenario{
 		{"ContainerdUsesTheHTTPProxy", containerdUsesTheHTTPProxy},
 		{"OptionsTakeEffect", optionsTakeEffect},
 	})
 }
+
+const plainSecrets = "  encryptSecrets: false\n"
 
 func containerdUsesTheHTTPProxy(t *testing.T, c *cluster) {
 	c.ensureInstalled()
@@ -48,7 +51,7 @@ func optionsTakeEffect(t *testing.T, c *cluster) {
 	policy := "apiVersion: audit.k8s.io/v1\nkind: Policy\nrules: [{level: Metadata}]\n"
 	c.writeOperatorFile("audit.yaml", []byte(policy))
 	with := func(lines string) {
-		text := strings.Replace(plain, "cluster:\n", "cluster:\n"+lines, 1)
+		text := strings.Replace(plain, plainSecrets, lines, 1)
 		c.writeInventory([]byte(strings.Replace(text, "kubeProxy: {", "kubeProxy: {mode: iptables, ", 1)))
 	}
 	with("  encryptSecrets: true\n  workerLatency: medium\n  apiServer: {audit-policy-file: audit.yaml, event-ttl: 2h}\n  kubelet: {maxPods: 77}\n")

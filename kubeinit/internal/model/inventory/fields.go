@@ -101,7 +101,10 @@ func (p *parser) cluster(n *yaml.Node, field string, c *Cluster) {
 		}),
 		yamldoc.Optional("workerLatency", yamldoc.Word(&p.Reader, &c.WorkerLatency, "medium", "low", "default")),
 		yamldoc.Optional("networkPolicy", p.Bool(&c.NetworkPolicy)),
-		yamldoc.Optional("encryptSecrets", p.Bool(&c.EncryptSecrets)),
+		yamldoc.Optional("encryptSecrets", func(n *yaml.Node, f string) {
+			p.Bool(&c.EncryptSecrets)(n, f)
+			c.PlainSecrets = !c.EncryptSecrets
+		}),
 		yamldoc.Optional("testbed", p.Bool(&c.Testbed)),
 		yamldoc.Optional("apiServer", p.options(apiServerOptions, &c.APIServer)),
 		yamldoc.Optional("kubelet", p.options(kubeletOptions, &c.Kubelet)),

@@ -84,6 +84,8 @@ type Cluster struct {
 	NetworkPolicy bool
 	// EncryptSecrets makes the API servers encrypt Secrets before they store them in etcd.
 	EncryptSecrets bool
+	// PlainSecrets says that the file has encryptSecrets: false. Without that key, a new cluster encrypts its Secrets.
+	PlainSecrets bool `json:"-"`
 	// Testbed turns the cluster into a shared test bed: it installs the custom resource Planet and the isolation of tenants.
 	Testbed bool `json:",omitzero"`
 	// Backup is nil without scheduled backups.

@@ -282,6 +282,10 @@ func (b *build) makeSteps(ctx context.Context, src *packageSource, program progr
 	if err != nil {
 		return err
 	}
+	isNew := !b.hasStoredDecisions && len(b.running.Kubelets) == 0
+	if in.EncryptSecrets, err = steps.EncryptsByDefault(ctx, b.inv, b.hosts, isNew); err != nil {
+		return err
+	}
 	in.FormerPodNetwork, err = steps.FindFormerPodNetwork(ctx, b.inv, b.hosts)
 	if err != nil {
 		return err

@@ -98,8 +98,6 @@ func openBackup(env []string, file, identity string, inv *inventory.Inventory) (
 		return nil, cli.Hint(fmt.Errorf("%s: %w", file, err), "use a file written by kubeinit backup; kubeinit etcd restore takes a plain etcd snapshot")
 	case from.Cluster != inv.Cluster.Name:
 		return nil, cli.Hint(fmt.Errorf("%s is a backup of the cluster %s, not of %s", file, from.Cluster, inv.Cluster.Name), "use the inventory of "+from.Cluster)
-	case from.Files[encryption.File] != nil && !inv.Cluster.EncryptSecrets:
-		return nil, cli.Hint(fmt.Errorf("the Secrets in %s are encrypted", file), "set encryptSecrets: true in the inventory")
 	}
 	return from, nil
 }

@@ -1,8 +1,11 @@
 package steps
 
 import (
+	"context"
 	"crypto/sha256"
+	"errors"
 	"fmt"
+	"io/fs"
 	"maps"
 	"path"
 	"slices"
@@ -10,8 +13,10 @@ import (
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/internal/text/plaintext"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/encryption"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/config/kubeadm"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/action"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 )
@@ -75,7 +80,7 @@ func (b *Builder) reconfigureOptions(last string) string {
 			b.steps.Last().Exclusive = component == kubeadm.APIServer
 		}
 	}
-	if b.in.Inventory.Cluster.EncryptSecrets { // After the steps above, every API server has the key.
+	if b.encrypts() { // After the steps above, every API server has the key.
 		last = b.steps.Add(phase.Policy, first, "encrypted", encryption.NewRings(b.api, b.in.Inventory, b.in.Random).Rewrite(), last)
 	}
 	// The ConfigMap is for nodes that join later. The nodes that have joined have their own files, which the loop below updates.
@@ -108,7 +113,7 @@ func (b *Builder) encryption() {
 		b.restoreKeys()
 		return
 	}
-	if !b.in.Inventory.Cluster.EncryptSecrets {
+	if !b.encrypts() {
 		return
 	}
 	r := encryption.NewRings(b.api, b.in.Inventory, b.in.Random)
@@ -116,4 +121,22 @@ func (b *Builder) encryption() {
 		b.steps.Add(phase.Decide, h.Name, "encryption", r.Install(), hostPrepared(h.Name)...)
 	}
 	b.cluster.Encryption = encryption.File
+}
+
+func (b *Builder) encrypts() bool {
+	return b.in.Inventory.Cluster.EncryptSecrets || b.in.EncryptSecrets
+}
+
+// EncryptsByDefault reports whether a cluster encrypts its Secrets without encryptSecrets: true. A new cluster does, unless
+// the inventory declines. So does a cluster that has keys, which each further control plane needs.
+func EncryptsByDefault(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host, isNew bool) (bool, error) {
+	if isNew && !inv.Cluster.PlainSecrets {
+		return true, nil
+	}
+	for _, h := range kube.NewClient(inv, hosts, "").Hosts() {
+		if _, err := h.Stat(ctx, encryption.File); !errors.Is(err, fs.ErrNotExist) {
+			return err == nil, err
+		}
+	}
+	return false, nil
 }

@@ -10,9 +10,11 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/encryption"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube/kubetest"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/config/kubeadm"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host/hosttest"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
@@ -140,4 +142,21 @@ func TestKubeletThatDoesNotStartGetsItsOldConfiguration(t *testing.T) {
 			}
 		}
 	})
+}
+
+func TestNewClusterAndClusterWithKeysEncryptSecrets(t *testing.T) {
+	for _, tt := range []struct{ isNew, declines, hasKeys, want bool }{
+		{isNew: true, want: true}, {isNew: true, declines: true}, {}, {hasKeys: true, want: true},
+	} {
+		h := hosttest.NewFake("master01")
+		if tt.hasKeys {
+			if err := h.WriteFile(t.Context(), encryption.File, nil, 0o600); err != nil {
+				t.Fatal(err)
+			}
+		}
+		inv := newInput(t, func(i *inventory.Inventory) { i.Cluster.PlainSecrets = tt.declines }).Inventory
+		if got, err := EncryptsByDefault(t.Context(), inv, map[string]host.Host{h.Name(): h}, tt.isNew); got != tt.want || err != nil {
+			t.Errorf("%+v: got %v, %v", tt, got, err)
+		}
+	}
 }

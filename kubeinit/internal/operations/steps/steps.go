@@ -67,6 +67,8 @@ type Input struct {
 	Mesh *mesh.Config
 	// MeshSecrets are the encrypted secrets of the mesh, which the scheduled backups include.
 	MeshSecrets []backup.EncryptedSecret
+	// EncryptSecrets encrypts the Secrets even if the inventory does not ask for that; see EncryptsByDefault.
+	EncryptSecrets bool
 	// FormerPodNetwork are the nodes that still have kubeinit's pod network, although the inventory names another CNI.
 	// See FindFormerPodNetwork.
 	FormerPodNetwork map[string]bool
