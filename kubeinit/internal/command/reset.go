@@ -15,7 +15,7 @@ func newReset() *cobra.Command {
 parameters, routes, firewall tables. It follows each host's journal, so it also works after an interrupted apply.
 It prints what it destroys, saves a backup before it resets a control plane, drains the named nodes, and deletes
 nothing across a mount point. It refuses hosts of another cluster. Resetting the last control plane destroys the
-cluster. At a terminal, reset asks first. Without a terminal, only the destruction of the cluster needs --yes.
+cluster. At a terminal, reset asks first. Without a terminal, it needs --yes, except with --dead.
 
 With --dead the hosts are not contacted: a working control plane removes their Node and
 their etcd member. It refuses a host whose etcd member or kubelet still runs.`,

@@ -65,7 +65,7 @@ func TestNetworkWithoutGateways(t *testing.T) {
 	c.assertMeshNodesHealthy()
 
 	// A node leaves, and joins again under the same name.
-	c.mustKubeinit("reset", "node03")
+	c.mustKubeinit("reset", "node03", "--yes")
 	if left := kubelab.DiffAll(map[string]string{"node03": c.before["node03"]}, map[string]string{"node03": c.snapshots()["node03"]}); len(left) > 0 {
 		t.Errorf("reset leaves on node03:\n%s", strings.Join(left, "\n"))
 	}

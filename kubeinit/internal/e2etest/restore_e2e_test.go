@@ -43,7 +43,7 @@ func snapshotRestoresLostQuorum(t *testing.T, c *cluster) {
 		if code, out := c.kubeinit("apply", "--yes"); code == 0 || !strings.Contains(out, returning.refusal) {
 			t.Errorf("apply with the old data: exit code %d\n%s", code, out)
 		}
-		c.mustKubeinit("reset", returning.name)
+		c.mustKubeinit("reset", returning.name, "--yes")
 		c.mustKubeinit("apply", "--yes")
 	}
 	c.assertConverged()

@@ -17,7 +17,7 @@ func resetRefusesAnotherNode(t *testing.T, c *cluster) {
 		"name: node01,", "name: node01, ssh: {address: 192.168.20.102},",
 		"name: node02,", "name: node02, ssh: {address: 192.168.20.101},",
 	).Replace(correct)))
-	code, out := c.kubeinit("reset", "node01")
+	code, out := c.kubeinit("reset", "node01", "--yes")
 	t.Logf("reset node01:\n%s", out)
 	if code == 0 || !strings.Contains(out, "node02") {
 		t.Errorf("exit code %d, want a refusal that names node02", code)
@@ -121,7 +121,7 @@ func resetOfOneHost(t *testing.T, c *cluster) {
 	if code, out := c.kubeinit("reset", "master01"); code != cli.ExitUsage {
 		t.Fatalf("reset of the only control plane: exit code %d\n%s", code, out)
 	}
-	if out := c.mustKubeinit("reset", "node01"); !strings.Contains(out, "draining node01") {
+	if out := c.mustKubeinit("reset", "node01", "--yes"); !strings.Contains(out, "draining node01") {
 		t.Errorf("reset node01:\n%s", out)
 	}
 	c.installed = false

@@ -131,7 +131,7 @@ func (s *suite) joinVM(ctx context.Context) (err error) {
 		return err
 	}
 	defer func() {
-		err = errors.Join(err, s.Show(ctx, "kubeinit reset -f cluster.yaml "+name), s.WriteFile("cluster.yaml", s.inventory), qemu.Kill())
+		err = errors.Join(err, s.Show(ctx, "kubeinit reset -f cluster.yaml --yes "+name), s.WriteFile("cluster.yaml", s.inventory), qemu.Kill())
 	}()
 	// An emulated CPU does not keep up with the bursts of the preflight's probes.
 	if err := s.Show(ctx, "kubeinit apply -f cluster.yaml --yes --ignore loss-one-way"); err != nil {

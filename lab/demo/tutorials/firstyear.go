@@ -103,8 +103,9 @@ var firstYear = []event{
 		commands: []string{checkLine, applyLine}, check: "healthy 4 1",
 	},
 	{
-		title: "a worker leaves", commands: []string{"kubeinit reset -f cluster.yaml worker3 --dry-run", "kubeinit reset -f cluster.yaml worker3"},
-		check: `[ -z "$(kube get node worker3 --ignore-not-found 2>&1)" ]`,
+		title:    "a worker leaves",
+		commands: []string{"kubeinit reset -f cluster.yaml worker3 --dry-run", "kubeinit reset -f cluster.yaml worker3 --yes"},
+		check:    `[ -z "$(kube get node worker3 --ignore-not-found 2>&1)" ]`,
 	},
 	{
 		title: "one control plane grows to three, in three sites", add: []string{"cp2", "cp3"},

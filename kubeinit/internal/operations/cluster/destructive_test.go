@@ -12,6 +12,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/lent"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/ownership"
@@ -345,5 +346,16 @@ func TestResetBeforeARestoreKeepsLentNodes(t *testing.T) {
 		if strings.Contains(out.String(), "lab7") == keep {
 			t.Errorf("--keep-lent=%t: %v\n%s", keep, err, out)
 		}
+	}
+}
+
+func TestResetOfAWorkerNeedsYesInAScript(t *testing.T) {
+	on := newSite(t, "1.36")
+	on.installed("m1")
+	s, _ := on.session(Consent{})
+	const drain = true
+	err := (&Reset{}).reset(t.Context(), s, []string{"n1"}, drain)
+	if cli.ExitCode(err) != cli.ExitUsage || !strings.Contains(hintOf(err), "n1 --yes") {
+		t.Errorf("got %v", err)
 	}
 }

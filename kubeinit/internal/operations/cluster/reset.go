@@ -175,9 +175,15 @@ func (r *Reset) reset(ctx context.Context, s *session, names []string, drain boo
 	if r.DryRun {
 		return ask()
 	}
-	if destroysCluster && !r.Yes && !s.console.Terminal {
-		return cli.Usage(cli.Hint(errors.New("this destroys the whole cluster: no other control plane has its etcd data; nothing was changed"),
-			"kubeinit reset -f "+r.File+" "+strings.Join(names, " ")+" --yes"))
+	if !r.Yes && !s.console.Terminal {
+		if err := ask(); err != nil { // without a terminal, this only names the losses
+			return err
+		}
+		loss := "this deletes the local data of the pods on " + list
+		if destroysCluster {
+			loss = "this destroys the whole cluster: no other control plane has its etcd data"
+		}
+		return cli.Usage(cli.Hint(errors.New(loss+"; nothing was changed"), "kubeinit reset -f "+r.File+" "+strings.Join(names, " ")+" --yes"))
 	}
 	if err := s.confirmDestructive(ctx, p, ask); err != nil {
 		return err
