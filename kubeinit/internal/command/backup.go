@@ -25,7 +25,7 @@ func newAgentBackup() *cobra.Command {
 func newBackup() *cobra.Command {
 	var b cluster.Backup
 	cmd := &cobra.Command{
-		Use:   "backup -f FILE --out FILE [--identity FILE | --recipient KEY...]",
+		Use:   "backup [-f FILE] --out FILE [--identity FILE | --recipient KEY...]",
 		Short: "Save an encrypted backup that outlives all control planes",
 		Long: `Backup writes one file, encrypted with age: an etcd snapshot, the CAs, the service-account key, the keys of
 encrypted Secrets and the cluster's decisions. It does not hold the contents of volumes. It also works without an

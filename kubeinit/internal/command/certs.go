@@ -21,7 +21,7 @@ func newCertsRenew() *cobra.Command {
 		breakLock bool
 	)
 	cmd := &cobra.Command{
-		Use:   "renew -f FILE [HOST...]",
+		Use:   "renew [-f FILE] [HOST...]",
 		Short: "Renew control-plane certificates now; kubeinit apply renews those that are due",
 		Long: `Renew has kubeadm renew all certificates of the named control planes (default: all), and restarts the components
 that use them: one host and one component at a time, each after the previous one is ready. It does not start on a

@@ -21,7 +21,7 @@ func newEtcd() *cobra.Command {
 func newEtcdSnapshot() *cobra.Command {
 	var file, out string
 	cmd := &cobra.Command{
-		Use:   "snapshot -f FILE --out FILE",
+		Use:   "snapshot [-f FILE] --out FILE",
 		Short: "Save a plain etcd snapshot; prefer kubeinit backup",
 		Long: `Snapshot has an etcd member save a snapshot, downloads it and verifies its digest. No copy stays on the host. The
 file holds every Secret of the cluster, but not the files in /etc/kubernetes: CA, service-account key and encryption
@@ -48,7 +48,7 @@ FILE.previous-N.`,
 func newEtcdDefrag() *cobra.Command {
 	var o cluster.Options
 	cmd := &cobra.Command{
-		Use:   "defrag -f FILE",
+		Use:   "defrag [-f FILE]",
 		Short: "Defragment etcd, and clear the alarm NOSPACE",
 		Long: `Defrag frees the unused space in the database of each etcd member, one member at a time. A member serves no
 request meanwhile. If etcd has reached its quota, defrag also compacts the history of revisions and clears the alarm.`,

@@ -2,43 +2,30 @@ package command
 
 import (
 	"errors"
-	"fmt"
 	"io/fs"
 	"os"
-	"slices"
 
 	"github.com/spf13/cobra"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
-	"github.com/planetmesh/planetmesh/internal/text/textfmt"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/cluster"
 )
 
 // defaultInventory is the file that init writes.
 const defaultInventory = "cluster.yaml"
 
-// commandsWithDefaultInventory read defaultInventory if the flag --file is absent. The other commands have no default, so
-// that none of them removes or replaces something in the cluster of the current directory by accident.
-var commandsWithDefaultInventory = []string{"check", "plan", "apply", "status", "kubeconfig"}
-
-// addInventory adds the flag --file, which names the inventory. It also sets the command's PreRunE, which handles a
-// missing flag: PreRunE chooses defaultInventory or, for a command without a default, makes the flag required.
+// addInventory adds the flag --file, which names the inventory. It also sets the command's PreRunE, which explains a
+// missing defaultInventory.
 func addInventory(cmd *cobra.Command, file *string) {
-	usage := fmt.Sprintf("inventory `FILE`; required, but %s default to %s",
-		textfmt.Enumerate(commandsWithDefaultInventory, "and"), defaultInventory)
-	cmd.Flags().StringVarP(file, "file", "f", "", usage)
+	cmd.Flags().StringVarP(file, "file", "f", defaultInventory, "inventory `FILE`")
 	cmd.PreRunE = func(cmd *cobra.Command, _ []string) error {
 		if cmd.Flags().Changed("file") {
 			return nil
-		}
-		if !slices.Contains(commandsWithDefaultInventory, cmd.Name()) {
-			return cmd.MarkFlagRequired("file") // cobra then names all missing flags at once
 		}
 		if _, err := os.Stat(defaultInventory); errors.Is(err, fs.ErrNotExist) {
 			const hint = "name the inventory with -f FILE, or write it: kubeinit init ADDRESS..."
 			return cli.Usage(cli.Hint(errors.New("there is no file "+defaultInventory), hint))
 		}
-		*file = defaultInventory
 		return nil
 	}
 }

@@ -29,7 +29,7 @@ func newInviteCreate() *cobra.Command {
 		address string
 	)
 	cmd := &cobra.Command{
-		Use:   "create NAME -f FILE --site SITE [--address ADDRESS] --out INVITATION",
+		Use:   "create NAME [-f FILE] --site SITE [--address ADDRESS] --out INVITATION",
 		Short: "Write a single-use invitation for one server",
 		Long: `Create reserves the node name and a pod range, and writes a file with which the server's owner runs kubeinit node
 join. The file is a secret until it has been used, has expired or is revoked.
@@ -82,7 +82,7 @@ func newInviteList() *cobra.Command {
 		asJSON bool
 	)
 	cmd := &cobra.Command{
-		Use:   "list -f FILE",
+		Use:   "list [-f FILE]",
 		Short: "List invitations and lent nodes",
 		Long: `List shows each invitation until its node leaves or it is revoked. Its state is open, joined, expired, or used:
 redeemed, but without a Node.`,
@@ -124,7 +124,7 @@ func printInvitations(cmd *cobra.Command, records []lent.Record, asJSON bool) er
 func newInviteRevoke() *cobra.Command {
 	var a cluster.Options
 	cmd := &cobra.Command{
-		Use:   "revoke NAME -f FILE [--yes]",
+		Use:   "revoke NAME [-f FILE] [--yes]",
 		Short: "Revoke an invitation, and remove its node from the cluster",
 		Long: `Revoke invalidates the invitation and frees its name and pod range. If the server has joined, its pods are
 deleted, its Node is removed, and its kubelet can neither register again nor renew its certificate. The server itself

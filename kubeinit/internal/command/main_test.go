@@ -96,14 +96,13 @@ func TestStatusSaysWhyNoControlPlaneIsReachable(t *testing.T) {
 	}
 }
 
-func TestOnlyTheCommandsOfAFirstClusterHaveADefaultInventory(t *testing.T) {
+func TestCommandsReadTheDefaultInventory(t *testing.T) {
 	t.Chdir(t.TempDir())
 	if err := os.WriteFile("cluster.yaml", []byte("colour: blue\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	for _, command := range []string{"check", "plan", "apply", "status", "kubeconfig"} {
+	for _, command := range []string{"check", "plan", "apply", "status", "kubeconfig", "reset", "upgrade"} {
 		mustRun(t, cli.ExitFaults, command)
 	}
-	mustRun(t, cli.ExitUsage, "reset", "--yes")
-	mustRun(t, cli.ExitUsage, "upgrade", "--yes")
+	mustRun(t, cli.ExitFaults, "backup", "--out", "cluster.age")
 }

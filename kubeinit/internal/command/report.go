@@ -21,7 +21,7 @@ func newReportWith(console func(*cobra.Command) cluster.Console) *cobra.Command 
 		asJSON        bool
 	)
 	cmd := &cobra.Command{
-		Use:   "report -f FILE [--run N]",
+		Use:   "report [-f FILE] [--run N]",
 		Short: "Show the report of an earlier apply",
 		Long: `Report shows the record of a kubeinit apply that is stored on the control planes: time and user, result, duration
 of phases and hosts, versions, decisions, network measurements, failures, and the commands to roll it back. Any

@@ -9,7 +9,7 @@ import (
 func newReset() *cobra.Command {
 	var r cluster.Reset
 	cmd := &cobra.Command{
-		Use:   "reset -f FILE [HOST...] [--dry-run]",
+		Use:   "reset [-f FILE] [HOST...] [--dry-run]",
 		Short: "Roll back kubeinit's changes on some or all hosts",
 		Long: `Reset removes the hosts from the cluster and restores their state from before kubeinit: files, units, kernel
 parameters, routes, firewall tables. It follows each host's journal, so it also works after an interrupted apply.

@@ -9,7 +9,7 @@ import (
 func newEtcdRestore() *cobra.Command {
 	var r cluster.Restore
 	cmd := &cobra.Command{
-		Use:   "restore -f FILE --from SNAPSHOT [--dead HOST,...]",
+		Use:   "restore [-f FILE] --from SNAPSHOT [--dead HOST,...]",
 		Short: "Restore a plain etcd snapshot; prefer kubeinit restore",
 		Long: `Restore does what kubeinit restore does while control planes are left, with a plain etcd snapshot instead of a
 backup. A snapshot has no keys, so it cannot rebuild a cluster that has lost all control planes.`,
@@ -42,7 +42,7 @@ func newRestore() *cobra.Command {
 		identity string
 	)
 	cmd := &cobra.Command{
-		Use:   "restore -f FILE --from BACKUP [--identity FILE]",
+		Use:   "restore [-f FILE] --from BACKUP [--identity FILE]",
 		Short: "Restore the cluster from a backup, also on new control planes",
 		Long: `Restore brings the cluster back to the state of a file that kubeinit backup wrote. API changes made after the
 backup are lost. It shows the plan, asks for confirmation, and resumes if it was interrupted.

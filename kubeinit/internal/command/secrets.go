@@ -18,7 +18,7 @@ func newSecrets() *cobra.Command {
 func newSecretsRotate() *cobra.Command {
 	var o cluster.Options
 	cmd := &cobra.Command{
-		Use:   "rotate -f FILE",
+		Use:   "rotate [-f FILE]",
 		Short: "Encrypt all Secrets with a new key",
 		Long: `Rotate gives the API servers a new key, rewrites every Secret with it, and removes the old key. Each stage starts
 when all API servers have loaded the previous one; they reload once a minute. An interrupted rotation resumes when it

@@ -91,7 +91,7 @@ func printTenantNetwork(w io.Writer, inv *inventory.Inventory) {
 func newTenantAdd() *cobra.Command {
 	g := cluster.TenantGrant{Limits: tenant.Amounts{Pods: "50", Storage: "0"}, TTL: 30 * 24 * time.Hour}
 	cmd := &cobra.Command{
-		Use:   "add NAME -f FILE --cpu CORES --memory SIZE [--ttl 30d] [--out FILE]",
+		Use:   "add NAME [-f FILE] --cpu CORES --memory SIZE [--ttl 30d] [--out FILE]",
 		Short: "Create a tenant and its kubeconfig",
 		Long: `Add creates the namespace tenant-NAME with a quota, Pod Security and network isolation, and writes a kubeconfig that
 is limited to it. The cluster needs testbed: true in its inventory.
@@ -117,7 +117,7 @@ After --ttl the kubeconfig expires and the tenant's pods are stopped. Its other 
 func newTenantUpdate() *cobra.Command {
 	var g cluster.TenantGrant
 	cmd := &cobra.Command{
-		Use:   "update NAME -f FILE [--cpu CORES] [--memory SIZE] [--ttl 30d]",
+		Use:   "update NAME [-f FILE] [--cpu CORES] [--memory SIZE] [--ttl 30d]",
 		Short: "Change a tenant's limits, or extend its lifetime",
 		Long: `Update changes the limits that are given, and keeps the others. A lower limit does not stop running pods.
 
@@ -148,7 +148,7 @@ func newTenantList() *cobra.Command {
 		asJSON bool
 	)
 	cmd := &cobra.Command{
-		Use:     "list -f FILE",
+		Use:     "list [-f FILE]",
 		Short:   "Show tenants, their usage and their expiry",
 		Long:    "List shows each tenant's usage against its limits. It exits with 3 if there are tenants and a node does not isolate them.",
 		Example: "  kubeinit tenant list -f cluster.yaml",
@@ -192,7 +192,7 @@ func newTenantRemove() *cobra.Command {
 		yes  bool
 	)
 	cmd := &cobra.Command{
-		Use:     "remove NAME -f FILE [--yes]",
+		Use:     "remove NAME [-f FILE] [--yes]",
 		Short:   "Revoke a tenant's access and delete its namespace",
 		Long:    "Remove shows what the tenant has, asks, revokes its kubeconfigs, and deletes its namespace with everything in it.",
 		Example: "  kubeinit tenant remove alice -f cluster.yaml",

@@ -11,7 +11,7 @@ import (
 func newUpgrade() *cobra.Command {
 	var u cluster.Upgrade
 	cmd := &cobra.Command{
-		Use:   "upgrade -f FILE [--dry-run] [--yes]",
+		Use:   "upgrade [-f FILE] [--dry-run] [--yes]",
 		Short: "Upgrade Kubernetes to the version in the inventory",
 		Long: `Upgrade brings a running cluster to a newer patch version or the next minor version of Kubernetes. Set version: in
 the inventory first, and with source: bundle also the new bundle. Minor versions cannot be skipped, and downgrades
