@@ -78,3 +78,38 @@ func TestPodsAvoidTheDefaultNetworksOfGoogleCloud(t *testing.T) {
 		t.Errorf("%v\n%s", err, d.Text())
 	}
 }
+
+func TestAddedWorkerLeavesTheOtherLinesAlone(t *testing.T) {
+	const form = `cluster: {name: c}
+hosts:
+- name: cp1 # at home
+  site: site2
+  nodeIP: 10.77.0.7
+  roles: [control-plane, worker]
+  ssh: {address: 192.0.2.1}
+%s
+# the places
+sites:
+    - {name: site2, mesh: node}
+%s# the end`
+	const host = `- {name: node2, site: %s, nodeIP: 10.77.0.8, roles: [worker], ssh: {address: "192.0.2.2"}}` + "\n"
+	text := fmt.Appendf(nil, form, "", "")
+	inv, err := inventory.Parse("f", text)
+	if err != nil {
+		t.Fatal(err)
+	}
+	ssh, _ := ParseTarget("192.0.2.2")
+	m := Machine{SSH: ssh, Hostname: "cp1"}
+	for site, want := range map[string]string{
+		"site2": fmt.Sprintf(form, fmt.Sprintf(host, "site2"), ""),
+		"":      fmt.Sprintf(form, fmt.Sprintf(host, "site3"), "    - {name: site3, mesh: node}\n"),
+	} {
+		if got, _, err := AddWorker(text, inv, m, site); err != nil || string(got) != want+"\n" {
+			t.Errorf("site %q: %v\n%s", site, err, got)
+		}
+	}
+	m.Networks = prefixes("10.77.0.0/24")
+	if _, _, err := AddWorker(text, inv, m, ""); err == nil {
+		t.Error("the worker gets an address of its own LAN")
+	}
+}

@@ -39,18 +39,25 @@ func (d *Draft) Text() []byte {
 	line("\n# Hosts share a site if the RTT between them is low. Each host joins the mesh itself, and needs UDP port 17946.")
 	line("sites:")
 	for _, name := range d.sites {
-		line("  - {name: %s, mesh: node}", name)
+		line("  %s", siteItem(name))
 	}
 	line("\n# nodeIP is the address that a host gets in the mesh. Three control planes in one site give high availability.")
 	line("hosts:")
 	for _, h := range d.hosts {
-		var roles []string
-		for _, r := range h.Roles {
-			roles = append(roles, string(r))
-		}
-		line("  - {name: %s, site: %s, nodeIP: %s, roles: [%s], ssh: {%s}}", h.Name, h.Site, h.NodeIP, strings.Join(roles, ", "), sshText(h.SSH))
+		line("  %s", hostItem(h))
 	}
 	return []byte(b.String())
+}
+
+func siteItem(name string) string { return "- {name: " + name + ", mesh: node}" }
+
+func hostItem(h inventory.Host) string {
+	var roles []string
+	for _, r := range h.Roles {
+		roles = append(roles, string(r))
+	}
+	return fmt.Sprintf("- {name: %s, site: %s, nodeIP: %s, roles: [%s], ssh: {%s}}",
+		h.Name, h.Site, h.NodeIP, strings.Join(roles, ", "), sshText(h.SSH))
 }
 
 func sshText(s inventory.SSH) string {

@@ -95,7 +95,7 @@ func backupKey(c Console) (string, error) {
 // check refuses bad arguments before a login. It returns an inventory that has only the logins, each named by its argument.
 func (o *Init) check() (*inventory.Inventory, error) {
 	if _, err := os.Lstat(o.File); !errors.Is(err, fs.ErrNotExist) {
-		const hint = "add hosts to an existing inventory by hand, or name another file with -f"
+		const hint = "add a host with kubeinit init --add ADDRESS, or name another file with -f"
 		return nil, cli.Hint(cmp.Or(err, fmt.Errorf("%s exists already", o.File)), hint)
 	}
 	if !inventory.IsName(o.Name) {
