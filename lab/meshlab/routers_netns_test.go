@@ -465,9 +465,9 @@ func migrateRouters(t *testing.T, seed int) (result migrationResult) {
 func TestRoutersWithAnEndThatPulls(t *testing.T) {
 	t.Parallel()
 	w := newRouters(t)
-	w.writeTunnel(1, 2, tlsOptions(1, "tls-server")+"keepalive 1 5\n"+
+	w.writeTunnel(1, 2, tlsOptions(1, "tls-server")+"ping 1\nping-restart 5\n"+
 		"route 192.168.2.0 255.255.255.0\npush \"route 192.168.1.0 255.255.255.0\"\n")
-	w.writeTunnel(2, 1, tlsOptions(2, "client")+"keepalive 1 5\n")
+	w.writeTunnel(2, 1, tlsOptions(2, "client")+"ping 1\nping-restart 5\n")
 	w.systemctl(1, "enable", "openvpn@vtun2")
 	w.systemctl(2, "enable", "openvpn@vtun1")
 	plain := w.awaitCount(2)
