@@ -1,14 +1,20 @@
 package sidecar
 
 import (
+	"fmt"
+	"maps"
 	"os"
+	"path/filepath"
 	"slices"
+	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/planetmesh/planetmesh/internal/text/textfmt"
 )
 
-// A signal discards the samples that a program has in its buffer. So the supervisor ends the writers of MetricsFile in a
+// A signal discards the results that a program has in its buffers. So the supervisor ends the writers of results in a
 // way that lets them flush. If that fails, and the file has not grown line by line, the supervisor reports the loss.
 
 const (
@@ -74,13 +80,91 @@ func (s *supervisor) noteLoss() {
 	}
 }
 
+// holder is what a process may have in its buffers. It is read before a signal, because it is unknown afterwards.
+type holder struct {
+	process
+	name    string
+	samples bool                   // it has MetricsFile open
+	files   map[string]os.FileInfo // the other result files that it has open
+	piped   bool                   // a later command of a pipeline reads its output
+}
+
+// holders returns the processes that may have results in a buffer, or in a pipeline before them.
+func (s *supervisor) holders() (all []holder) {
+	processes, writers := s.processes(), s.writers()
+	filters := slices.DeleteFunc(slices.Clone(processes), func(p process) bool { return !p.isFilter() })
+	for _, p := range processes {
+		h := holder{process: p, name: p.status("Name"), samples: slices.Contains(writers, p)}
+		if slices.Contains(unbuffered, h.name) && !p.isFilter() {
+			continue
+		}
+		h.files = p.writtenFiles()
+		maps.DeleteFunc(h.files, func(name string, _ os.FileInfo) bool { return !s.isResult(name) })
+		writesAtOnce := strings.HasPrefix(h.name, "python") && p.hasVariable("PYTHONUNBUFFERED")
+		h.piped = !writesAtOnce && slices.ContainsFunc(filters, p.feeds)
+		if h.samples || h.piped || len(h.files) > 0 {
+			all = append(all, h)
+		}
+	}
+	return all
+}
+
+// isResult reports whether a path is that of a collected file other than MetricsFile.
+func (s *supervisor) isResult(name string) bool {
+	isBelow := func(dir string) bool { return strings.HasPrefix(name, strings.TrimSuffix(dir, "/")+"/") }
+	if isBelow(s.outputPath(".")) {
+		return name != s.outputPath(MetricsFile)
+	}
+	dir, err := os.Getwd()
+	isSkipped := func(other string) bool { return len(other) > len(dir) && isBelow(other) }
+	return err == nil && isBelow(dir) && !isBelow(s.runPath(".")) && !slices.ContainsFunc(notWorkingDirs, isSkipped)
+}
+
+// warnOnce journals a problem, unless the journal has it from this supervisor already.
+func (s *supervisor) warnOnce(format string, args ...any) {
+	if problem := fmt.Sprintf(format, args...); !slices.Contains(s.problems, problem) {
+		s.problems = append(s.problems, problem)
+		s.note(Entry{Problem: problem})
+	}
+}
+
+// noteEnd journals what may be lost if a process ends without flushing. Whether it had anything to flush cannot be seen,
+// and correct programs keep logs and databases open. So only samples can make the run invalid.
+func (s *supervisor) noteEnd(h holder) {
+	if h.samples {
+		s.noteLoss()
+	}
+	if h.piped {
+		s.warnOnce("a signal ended %s, so any output that it had buffered for its pipeline is lost; flush each line", h.name)
+	}
+	if len(h.files) > 0 {
+		var names []string
+		for name := range h.files {
+			names = append(names, filepath.Base(name))
+		}
+		slices.Sort(names)
+		s.warnOnce("a signal ended %s while it had %.500s open, so anything that it had not flushed is lost; flush and exit on SIGTERM",
+			h.name, textfmt.Abbreviate(slices.Compact(names), 5, ", ", " and "))
+	}
+}
+
 // interruptWriters sends SIGINT to the writers that would die of SIGTERM, but handle SIGINT, and waits for their end.
-// Python is such a program, and flushes its files on the way out.
+// Python is such a program, and flushes its files on the way out, with the two exceptions below.
 func (s *supervisor) interruptWriters() {
-	writers := slices.DeleteFunc(s.writers(), func(p process) bool {
-		return p.catches(unix.SIGTERM) || !p.catches(unix.SIGINT) || p.isFilter()
-	})
-	hasThreads := slices.ContainsFunc(writers, func(p process) bool { return p.status("Threads") != "1" })
+	var writers []process
+	var forks, threaded []holder
+	for _, h := range s.holders() {
+		if h.catches(unix.SIGTERM) || !h.catches(unix.SIGINT) || h.isFilter() || !h.samples && len(h.files) == 0 {
+			continue
+		}
+		writers = append(writers, h.process)
+		h.piped = false // the standard output is flushed in any case
+		if h.isFork() {
+			forks = append(forks, h)
+		} else if h.status("Threads") != "1" {
+			threaded = append(threaded, h)
+		}
+	}
 	size := s.samplesSize()
 	for range 2 { // after the first signal, Python waits for its other threads
 		for _, p := range writers {
@@ -88,37 +172,65 @@ func (s *supervisor) interruptWriters() {
 		}
 		writers = awaitEnd(writers)
 	}
-	if hasThreads && len(writers) == 0 && s.samplesSize() == size { // Python does not close a file that a thread refers to
-		s.noteLoss()
+	for _, h := range forks { // a worker of multiprocessing ends with _exit(2), but may just have inherited the file
+		if h.samples {
+			s.warnOnce("a forked worker had %s open, so any samples that it had not flushed are lost; flush each line", MetricsFile)
+		}
+		h.samples = false
+		s.noteEnd(h)
+	}
+	for _, h := range threaded { // Python does not close a file that a thread refers to
+		h.samples = h.samples && s.samplesSize() == size
+		maps.DeleteFunc(h.files, func(name string, before os.FileInfo) bool {
+			now, err := os.Stat(name)
+			return err != nil || now.Size() != before.Size()
+		})
+		if !h.alive() {
+			s.noteEnd(h)
+		}
 	}
 }
 
-// drain ends the processes that outlive the program, if they may have samples. The filters of a pipeline get no
+// drain ends the processes that outlive the program, if they may have results. The filters of a pipeline get no
 // signal, because they flush when their input ends.
 func (s *supervisor) drain() {
-	filters := slices.DeleteFunc(s.processes(), func(p process) bool { return !p.isFilter() })
-	if len(s.writers())+len(filters) == 0 {
+	awaited := slices.DeleteFunc(s.processes(), func(p process) bool { return !p.isFilter() })
+	if len(s.holders())+len(awaited) == 0 {
 		return
 	}
 	s.programStopping = true
 	s.interruptWriters()
-	writers := s.writers()
-	for _, p := range slices.DeleteFunc(s.processes(), process.isFilter) {
-		if slices.Contains(writers, p) && !p.catches(unix.SIGTERM) {
-			s.noteLoss()
+	var flushing []holder
+	for _, h := range s.holders() {
+		if h.isFilter() || h.catches(unix.SIGTERM) {
+			flushing, awaited = append(flushing, h), append(awaited, h.process)
+		} else {
+			s.noteEnd(h)
 		}
+	}
+	for _, p := range slices.DeleteFunc(s.processes(), process.isFilter) {
 		p.signal(unix.SIGTERM)
 	}
-	left := awaitEnd(slices.Concat(writers, filters))
-	if slices.ContainsFunc(writers, func(p process) bool { return slices.Contains(left, p) }) {
-		s.noteLoss()
-	}
-	for _, p := range writers {
+	left := awaitEnd(awaited)
+	for _, h := range flushing {
 		var status unix.WaitStatus
-		if pid, _ := unix.Wait4(int(p), &status, unix.WNOHANG, nil); pid > 0 && diedOfSignal(exitCode(status)) {
-			s.noteLoss()
+		pid, _ := unix.Wait4(int(h.process), &status, unix.WNOHANG, nil)
+		if slices.Contains(left, h.process) || pid > 0 && diedOfSignal(exitCode(status)) {
+			s.noteEnd(h)
 		}
 	}
+}
+
+// stop ends the program at the end of the run, and returns its exit code. Each pod has a MetricsFile, so an empty file
+// is remarkable only if a process has it open.
+func (s *supervisor) stop() int {
+	file, err := os.Stat(s.outputPath(MetricsFile))
+	isOpen := err == nil && slices.ContainsFunc(s.processes(), func(p process) bool { return p.writes(file) })
+	code := s.terminate()
+	if isOpen && s.samplesSize() == 0 {
+		s.warnOnce("%s is empty, although the program had it open until the end", MetricsFile)
+	}
+	return code
 }
 
 // diedOfSignal reports whether an exit code is that of SIGTERM or SIGKILL.

@@ -60,6 +60,44 @@ for i in range(int(sys.argv[1])): f.write("a,1\n")
 	}
 }
 
+func TestBufferOfAResultFileIsFlushedOrNamed(t *testing.T) {
+	const (
+		hang   = `print("up", flush=True); time.sleep(600)`
+		worker = `python3 -c 'import multiprocessing, time
+f = open("outputs/metrics.csv", "a")
+def work(): f.write("a,1\n" * 1024); f.flush(); f.write("a,9\n"); ` + hang + `
+p = multiprocessing.get_context("fork").Process(target=work); p.start(); p.join()'`
+		server = `python3 -c 'import time; f = open("lat.csv", "w"); g = open("outputs/lat.csv", "w"); f.write("1"); g.write("2"); ` + hang + `'`
+	)
+	for name, program := range map[string]struct{ script, warning, files string }{
+		"worker":     {script: worker, warning: "a forked worker had metrics.csv open"},
+		"server":     {script: server, files: "12"},
+		"background": {script: server + " & wait", warning: "had lat.csv open"},
+		"first":      {script: `perl -e 'print "a,1\n"; warn "up\n"; sleep 600' | tee -a outputs/metrics.csv`, warning: "ended perl"},
+		"empty":      {script: `exec 3>>outputs/metrics.csv; echo up; sleep 600`, warning: "metrics.csv is empty"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			p := newPod(t)
+			p.supervise(program.script)
+			p.await(logPath, "up", 1)
+			_, err := p.record("uid", "app.log=0")
+			p.must(err)
+			journal := p.read(journalPath)
+			if !strings.Contains(journal, program.warning) || strings.Contains(journal, "unflushed") {
+				t.Errorf("the journal is:\n%s", journal)
+			}
+			if program.files == "" {
+				return
+			}
+			got := p.read(OutputDir+"/"+WrittenDir+"/app/lat.csv") + p.read(OutputDir+"/lat.csv")
+			if got != program.files || strings.Contains(journal, "lat.csv") {
+				t.Errorf("the files have %q, and the journal is:\n%s", got, journal)
+			}
+		})
+	}
+}
+
 func TestWrittenFileBeyondTheLimitIsNamed(t *testing.T) {
 	t.Parallel()
 	p := newPod(t)

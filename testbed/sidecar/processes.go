@@ -1,7 +1,9 @@
 package sidecar
 
 import (
+	"bytes"
 	"fmt"
+	"maps"
 	"os"
 	"slices"
 	"strconv"
@@ -58,16 +60,53 @@ func (p process) isFilter() bool {
 	return strings.HasPrefix(input, "pipe:") && input != inherited
 }
 
+// feeds reports whether the standard output of the process is the input of another.
+func (p process) feeds(other process) bool {
+	output, _ := os.Readlink(p.path("fd/1"))
+	input, _ := os.Readlink(other.path("fd/0"))
+	return output != "" && output == input
+}
+
+// isFork reports whether the process still runs the program of its parent.
+func (p process) isFork() bool {
+	const flagsField, forkedWithoutExec = 6, 0x40 // counted after the name in proc_pid_stat(5), and PF_FORKNOEXEC
+	text, _ := os.ReadFile(p.path("stat"))
+	fields := strings.Fields(string(text[bytes.LastIndexByte(text, ')')+1:]))
+	if len(fields) <= flagsField {
+		return false
+	}
+	flags, _ := strconv.ParseUint(fields[flagsField], 10, 64)
+	return flags&forkedWithoutExec != 0
+}
+
+// hasVariable reports whether the process began with a value for an environment variable.
+func (p process) hasVariable(name string) bool {
+	text, _ := os.ReadFile(p.path("environ"))
+	return slices.ContainsFunc(strings.Split(string(text), "\x00"), func(entry string) bool {
+		return strings.HasPrefix(entry, name+"=") && entry != name+"="
+	})
+}
+
+// writtenFiles returns the regular files that the process has open for writing, by their paths.
+func (p process) writtenFiles() map[string]os.FileInfo {
+	files := map[string]os.FileInfo{}
+	for _, fd := range listDirectory(p.path("fd")) {
+		link := p.path("fd/" + fd)
+		target, err := os.Stat(link)
+		if err != nil || !target.Mode().IsRegular() {
+			continue
+		}
+		name, _ := os.Readlink(link)
+		if info, err := os.Lstat(link); err == nil && info.Mode()&0o200 != 0 { // the link has the mode in which the file was opened
+			files[name] = target
+		}
+	}
+	return files
+}
+
 // writes reports whether the process has a file open for writing.
 func (p process) writes(file os.FileInfo) bool {
-	return slices.ContainsFunc(listDirectory(p.path("fd")), func(fd string) bool {
-		target, err := os.Stat(p.path("fd/" + fd))
-		if err != nil || !os.SameFile(target, file) {
-			return false
-		}
-		link, err := os.Lstat(p.path("fd/" + fd)) // the link has the mode in which the file was opened
-		return err == nil && link.Mode()&0o200 != 0
-	})
+	return slices.ContainsFunc(slices.Collect(maps.Values(p.writtenFiles())), func(f os.FileInfo) bool { return os.SameFile(f, file) })
 }
 
 func (p process) signal(sig unix.Signal) { _ = unix.Kill(int(p), sig) }

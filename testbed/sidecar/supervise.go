@@ -50,6 +50,7 @@ type supervisor struct {
 	countedAt       time.Time   // when journalCounters last ran
 	paused          bool        // an order has stopped the program's processes
 	awakeAt         time.Time   // when the supervisor last looked for a stall
+	problems        []string    // what warnOnce has journaled
 	flushes         atomic.Bool // MetricsFile has last grown by less than a buffer
 	growing         sync.Mutex  // guards lastSize
 	lastSize        int64       // of MetricsFile
@@ -145,7 +146,7 @@ func (s *supervisor) supervise() (code int, stopped bool, err error) {
 		c, hasControl := s.control()
 		s.noteStall()
 		if c.Stop {
-			return s.terminate(), true, nil
+			return s.stop(), true, nil
 		}
 		mayBegin := hasControl || !s.awaitControl
 		if !begun && mayBegin {
@@ -368,18 +369,19 @@ func (s *supervisor) terminate() int {
 	}
 	began := time.Now()
 	hookSleep := time.Duration(s.preStop.Sleep.Seconds) * time.Second
-	sentTerm, writes := false, false
+	sentTerm := false
+	var program []holder
 	for !s.killDue() {
 		hookIsOver := s.hookPID == 0 && time.Since(began) >= hookSleep
 		if hookIsOver && !sentTerm {
 			sentTerm = true
 			s.interruptWriters()
-			writes = slices.Contains(s.writers(), process(s.pid))
+			program = slices.DeleteFunc(s.holders(), func(h holder) bool { return h.process != process(s.pid) })
 			s.forward(unix.SIGTERM)
 		}
 		if code, ended := s.wait(interval); ended {
-			if writes && diedOfSignal(code) {
-				s.noteLoss()
+			if len(program) > 0 && diedOfSignal(code) {
+				s.noteEnd(program[0])
 			}
 			return code
 		}
@@ -403,8 +405,8 @@ func (s *supervisor) killDue() bool {
 
 // kill sends SIGKILL until the program is down, and returns its exit code.
 func (s *supervisor) kill() (code int) {
-	if len(s.writers()) > 0 {
-		s.noteLoss()
+	for _, h := range s.holders() {
+		s.noteEnd(h)
 	}
 	for s.pid != 0 {
 		s.signalAll(unix.SIGKILL)
