@@ -23,6 +23,8 @@ const maxEdited = 64 << 20
 type renaming struct {
 	from []string
 	to   string
+	// inNames also replaces a part of a name, as in by-al or %2Fal, but still not in alice.
+	inNames bool
 }
 
 // directoriesOf returns the directories above paths that have the name of a login, such as /scratch/alice.
@@ -40,19 +42,19 @@ func hideHomes(homes []string) renaming {
 	homes = slices.DeleteFunc(homes, func(home string) bool { return len(home) < 2 || home == "/root" || home == anonymousHome })
 	slices.Sort(homes)
 	slices.Reverse(homes) // a directory may be inside another
-	return renaming{slices.Compact(homes), anonymousHome}
+	return renaming{from: slices.Compact(homes), to: anonymousHome}
 }
 
 // ownHome returns the renaming that gives the paths of an archive this user's home directory, if the user trusts the archive.
 func ownHome(shell cli.Std, trusted bool) renaming {
 	if home := shell.Getenv("HOME"); trusted && home != "" {
-		return renaming{[]string{anonymousHome}, home}
+		return renaming{from: []string{anonymousHome}, to: home}
 	}
 	return renaming{}
 }
 
-func inName(c byte) bool {
-	return c >= 'a' && c <= 'z' || c >= 'A' && c <= 'Z' || c >= '0' && c <= '9' || c == '_' || c == '-'
+func (r renaming) inName(c byte) bool {
+	return c >= 'a' && c <= 'z' || c >= 'A' && c <= 'Z' || c >= '0' && c <= '9' || !r.inNames && (c == '_' || c == '-')
 }
 
 func (r renaming) apply(text []byte) []byte {
@@ -63,8 +65,8 @@ func (r renaming) apply(text []byte) []byte {
 		}
 		text = bytes.Clone(parts[0])
 		for _, rest := range parts[1:] {
-			beginsInName := from[0] != '/' && len(text) > 0 && inName(text[len(text)-1])
-			if beginsInName || len(rest) > 0 && inName(rest[0]) {
+			beginsInName := from[0] != '/' && len(text) > 0 && r.inName(text[len(text)-1]) && !bytes.HasSuffix(text, []byte("%2F"))
+			if beginsInName || len(rest) > 0 && r.inName(rest[0]) {
 				text = append(text, from...)
 			} else {
 				text = append(text, r.to...)

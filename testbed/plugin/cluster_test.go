@@ -33,6 +33,8 @@ type fakeCluster struct {
 	samples func(start time.Time) string
 	// written has the files that the container has written into its working directory.
 	written map[string]string
+	// outputs has further files that the container has written into /outputs.
+	outputs map[string]string
 	// damage is written before the probes of each pod.
 	damage string
 	// oomKills is the number of times that each container is OOM-killed and restarted.
@@ -261,6 +263,7 @@ func (c *fakeCluster) exec(out io.Writer, args []string) error {
 	files := map[string]string{
 		sidecar.MetricsFile: metrics, sidecar.SamplesFile: c.damage + probes(netip.MustParseAddr("10.0.0.0")), "deep/file.txt": "data",
 	}
+	maps.Copy(files, c.outputs)
 	for name, text := range c.written {
 		files[sidecar.WrittenDir+"/app/"+name] = text
 	}

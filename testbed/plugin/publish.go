@@ -53,6 +53,7 @@ type publisher struct {
 	homes    renaming
 	logins   renaming
 	leftOut  map[string]string // the reason for each path whose directory is not left out
+	omitted  fingerprints      // of the files of the snapshot that are left out
 	spool    *os.File          // the edited snapshot, whose size must be known before it is packed
 	contents
 }
@@ -137,7 +138,7 @@ func (p *publisher) readRules(ctx context.Context, names []string) (err error) {
 // readNames finds the login and the home directories, both of this command and of the directory's first run.
 func (p *publisher) readNames() {
 	var homes []string
-	p.logins.to = anonymousLogin
+	p.logins = renaming{to: anonymousLogin, inNames: true}
 	dir, _ := os.Getwd() // the recorded paths matter more
 	for _, shell := range []cli.Std{p.shell, {Env: p.recorded.Env}} {
 		home := filepath.Clean(shell.Getenv("HOME"))
@@ -169,6 +170,15 @@ func (p *publisher) isNamed(name string) bool {
 	return slices.ContainsFunc(p.named, func(named string) bool { return hostview.Inside(named, name) })
 }
 
+// isWanted reports whether the experiment names a path at or below a hidden one: the path itself, a file in it, or
+// a directory above it that is not above the hidden path.
+func (p *publisher) isWanted(name, hidden string) bool {
+	return p.isNamed(name) || slices.ContainsFunc(p.named, func(named string) bool {
+		matches, _ := path.Match(named, name) // a word of a command need not be a pattern
+		return hostview.Inside(named, hidden) && (matches || hostview.Inside(name, named))
+	})
+}
+
 // excludes reports whether the archive leaves out a path of the project, and notes the reason.
 func (p *publisher) excludes(name string) bool {
 	if p.unwanted[name] {
@@ -181,17 +191,26 @@ func (p *publisher) excludes(name string) bool {
 		p.leftOut[name] = "changed since the runs"
 		return true
 	}
+	return p.excludesByName(name, p.ignored)
+}
+
+// excludesByName applies the rules that hold both for the project and for the outputs.
+func (p *publisher) excludesByName(name string, ignored map[string]bool) bool {
 	leadsToApproved := slices.ContainsFunc(p.approved, func(part string) bool { return hostview.Inside(path.Clean(part), name) })
 	elements := strings.Split(name, "/")
+	hidden := "" // the innermost hidden path so far
 	for i, element := range elements {
 		above, reason := strings.Join(elements[:i+1], "/"), ""
+		if strings.HasPrefix(element, ".") {
+			hidden = above
+		}
 		switch {
 		case slices.Contains(versionControl, element):
 			reason = "version control"
 		case leadsToApproved || p.isApproved(name):
-		case p.ignored[above]:
+		case ignored[above]:
 			reason = "git ignores it"
-		case strings.HasPrefix(element, ".") && !p.isNamed(above):
+		case hidden != "" && !p.isWanted(above, hidden):
 			reason = "hidden"
 		case element == "__pycache__":
 			reason = "generated"
@@ -213,21 +232,16 @@ func (p *publisher) suspect(name, what string) {
 
 // edit is the project.Edit for the files of the results directory.
 func (p *publisher) edit(h *tar.Header, content io.Reader) (io.Reader, error) {
-	written, isWritten := writtenPath(h.Name)
 	isOfPod := strings.Contains(h.Name, "/pods/")
 	switch {
 	case h.Name == manifest.ProjectFile:
 		return p.editSnapshot(h, content)
 	case h.Name == results.ProjectInfoFile:
 		return p.editRecord(h)
-	case isWritten && (p.excludes(written) || p.unwanted[h.Name]):
-		return nil, nil
+	case isOfPod && isProgramsOutput(h.Name):
+		return p.editOutput(h, content)
 	case isOfPod && strings.HasSuffix(h.Name, ".log"):
-		content, err := p.examine(h, content)
-		if err != nil {
-			return nil, err
-		}
-		return p.logins.edit(h, content)
+		return p.examineWithLogin(h, content)
 	case isOfPod, p.experiment.Files[h.Name] != nil && !p.replay:
 		return p.examine(h, content)
 	}
@@ -240,14 +254,24 @@ func (p *publisher) examine(h *tar.Header, content io.Reader) (io.Reader, error)
 	if h.Typeflag == tar.TypeDir || h.Typeflag == tar.TypeSymlink {
 		return content, err
 	}
+	name := h.Name // the header gets its name in the archive before the content is read
 	return &searchingReader{content: content, search: func(part []byte, first bool) {
-		if (first || isText(part)) && project.LooksSecret(h.Name, part) {
-			p.suspect(h.Name, "looks like a secret")
+		if (first || isText(part)) && project.LooksSecret(name, part) {
+			p.suspect(name, "looks like a secret")
 		}
 		if p.homes.finds(part) {
-			p.suspect(h.Name, "has your home directory")
+			p.suspect(name, "has your home directory")
 		}
 	}}, err
+}
+
+// examineWithLogin is examine for what a program has written, and also takes the login out.
+func (p *publisher) examineWithLogin(h *tar.Header, content io.Reader) (io.Reader, error) {
+	content, err := p.examine(h, content)
+	if err != nil {
+		return nil, err
+	}
+	return p.logins.edit(h, content)
 }
 
 // editSnapshot returns the snapshot without the files that the archive leaves out.
@@ -259,7 +283,7 @@ func (p *publisher) editSnapshot(h *tar.Header, snapshot io.Reader) (io.Reader, 
 	p.spool = f
 	err = project.Rewrite(f, snapshot, p.experiment.Project.MaxSize, func(h *tar.Header, content io.Reader) (io.Reader, error) {
 		if !p.replay && p.excludes(h.Name) {
-			return nil, nil
+			return nil, p.omitted.add(h, content)
 		}
 		if h.Typeflag != tar.TypeDir {
 			p.Packed = append(p.Packed, h.Name)

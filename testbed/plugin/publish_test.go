@@ -9,6 +9,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"os/exec"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -111,6 +112,51 @@ func TestArchiveOfADrawnProjectHasNoPrivateByte(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestOutputsAndHiddenDirectoriesPublishNothingPrivate(t *testing.T) {
+	inDirectory(t, func(t *testing.T) {
+		c := projectCluster(t, "command: [python3, node.py, .cfg/app.toml]")
+		writeFiles(t, ".", map[string]string{
+			".gitignore": "need.dat\nlat.csv", "need.dat": "private-data", "lat.csv": "private-old",
+			".cfg/app.toml": "public-named", ".cfg/notes": "private-notes",
+		})
+		c.outputs = map[string]string{
+			"src/need.dat": "private-data, changed", "renamed": "private-notes", "src/.git/config": "private-git", ".hid": "private-hidden",
+			"by-alice/env.txt": "USER=alice public-output", "lat.csv": "public-result", "copy/notes": "private-notes, and more",
+		}
+		s, packed := publishAsAlice(t, c, "")
+		if found := regexp.MustCompile(`private-\w+|.{0,20}alice`).FindAllString(packed, -1); found != nil {
+			t.Errorf("the archive has %q", found)
+		}
+		for _, want := range []string{"public-named", "by-author/env.txt\nUSER=author public-output", "public-result"} {
+			if !strings.Contains(packed, want) {
+				t.Errorf("the archive lacks %q: %+v", want, s.Contents)
+			}
+		}
+		if _, packed = publishAsAlice(t, c, "--publish outputs/.hid"); !strings.Contains(packed, "private-hidden") {
+			t.Error("--publish has not added the output")
+		}
+	})
+}
+
+func TestReportInAnArchiveLinksOnlyItsFiles(t *testing.T) {
+	inDirectory(t, func(t *testing.T) {
+		s, packed := publishAsAlice(t, projectCluster(t, "command: [python3, node.py]"), "")
+		names := map[string]bool{}
+		for h := range untar(t, s.Archive) {
+			names[h.Name] = true
+		}
+		for _, link := range regexp.MustCompile(`<a href="([^#"]+)"`).FindAllStringSubmatch(packed, -1) {
+			if !names["test/"+link[1]] {
+				t.Errorf("the link to %s is dead", link[1])
+			}
+		}
+		if !strings.Contains(packed, `<a href="plot.svg"`) {
+			t.Error("the link to plot.svg is missing")
+		}
+		mustHave(t, "test-results/report.html", `<a href="plot.pdf"`)
+	})
 }
 
 func TestLikelySecretWithholdsTheArchiveUntilTheAuthorDecides(t *testing.T) {

@@ -13,7 +13,7 @@ import (
 )
 
 // GitIgnored returns those paths below dir that git ignores. The paths need not exist. It asks git itself, which knows
-// the user's global patterns and the tracked files. A .gitignore outside a repository counts too.
+// the user's global patterns and the tracked files. Those patterns and a .gitignore count outside a repository too.
 func GitIgnored(ctx context.Context, dir string, names []string) (map[string]bool, error) {
 	byRepository := map[string][]string{} // git does not answer for the files of a submodule
 	repositories := map[string]string{".": "."}
@@ -58,7 +58,8 @@ func checkIgnore(ctx context.Context, dir string, paths []string) ([]string, err
 	args := []string{"check-ignore", "-z", "--stdin"}
 	if !inRepository(dir) {
 		isPatterns := func(name string) bool { return path.Base(name) == ".gitignore" }
-		if !exists(filepath.Join(dir, ".gitignore")) && !slices.ContainsFunc(paths, isPatterns) {
+		_, noGit := exec.LookPath("git") // a user without git has no global patterns
+		if noGit != nil && !exists(filepath.Join(dir, ".gitignore")) && !slices.ContainsFunc(paths, isPatterns) {
 			return nil, nil
 		}
 		empty, err := os.MkdirTemp("", "planet-git-")

@@ -104,6 +104,17 @@ func TestTokensAreSecretsAndOrdinaryCodeIsNot(t *testing.T) {
 		{"db.yaml", "password: " + random + "\n", true},
 		{"node.py", `key = os.environ["OPENAI_API_KEY"]; token = next_token_of_the_ring`, false},
 		{"jobs.txt", "task-" + random, false},
+		{"password.txt", "hunter2", true},
+		{"run.sh", "export DB_PASS=Xk29fjq8Lm2\n", true},
+		{"run.sh", "REDISCLI_AUTH=Xk29fjq8Lm2 redis-cli ping", true},
+		{"run.sh", "mysql --password=Xk29fjq8Lm2 db", true},
+		{"run.sh", `curl -H "Authorization: Bearer ` + random + `" x`, true},
+		{"redis.conf", "requirepass Xk29fjq8Lm2\n", true},
+		{"db.xml", "<password>Xk29fjq8Lm2</password>", true},
+		{"n.ipynb", `["api_key = \"` + random + `\"\n"]`, true},
+		{"redis.conf", "# requirepass foobared\nrequirepass $PASS\n", false},
+		{"run.sh", "DB_PASS=$1 USE_AUTH=false N_PASS=1000 curl -H \"Authorization: Bearer $TOKEN\" <password>${p}</password>", false},
+		{"password.py", "first_pass = solve2(x)\nsecond_pass=result1\nauth = None\ntoken = tokens[0]\npass\n", false},
 	} {
 		if got := LooksSecret(c.name, []byte(c.text)); got != c.want {
 			t.Errorf("%s with %q: got %t", c.name, c.text, got)
@@ -163,4 +174,20 @@ func FuzzUnpack(f *testing.F) {
 		f.Add(packed)
 	}
 	f.Fuzz(func(t *testing.T, packed []byte) { unpackBelow(t, packed) })
+}
+
+func TestVariablesForAuthenticationAreSecretsAndSwitchesAreNot(t *testing.T) {
+	if !IsSecretVariable("REDISCLI_AUTH", "Xk29fjq8Lm2") || IsSecretVariable("USE_AUTH", "false") {
+		t.Error("want a secret in REDISCLI_AUTH, and none in USE_AUTH")
+	}
+}
+
+func TestGlobalPatternsOfGitCountOutsideARepository(t *testing.T) {
+	config := t.TempDir()
+	t.Setenv("HOME", config)
+	t.Setenv("XDG_CONFIG_HOME", config)
+	must(t, errors.Join(os.Mkdir(config+"/git", 0o755), os.WriteFile(config+"/git/ignore", []byte("*.priv\n"), 0o644)))
+	if got, err := GitIgnored(t.Context(), t.TempDir(), []string{"x.priv", "x.py"}); err != nil || len(got) != 1 || !got["x.priv"] {
+		t.Errorf("got %v, %v", got, err)
+	}
 }

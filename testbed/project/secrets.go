@@ -2,6 +2,7 @@ package project
 
 import (
 	"bytes"
+	"iter"
 	"path"
 	"regexp"
 	"slices"
@@ -20,6 +21,7 @@ var (
 		".env", ".env.*", "*.env", ".envrc", ".netrc", ".npmrc", ".pypirc", ".pgpass", ".git-credentials", ".*_history",
 		"credentials", "credentials.*", "secret", "secrets", "secret.*", "secrets.*", "client_secret*", "token", "token.json", "token.txt",
 		"kaggle.json", "*kubeconfig", "*.p12", "*.pfx", "*.jks", "*.key", "*.tfstate",
+		"password", "passwords", "*password.txt", "*passwords.txt", "*_token.txt", "*api_key", "*api_key.txt", "*apikey.txt", ".htpasswd",
 	}
 	// The end of a label of RFC 7468, and the keys of a kubeconfig, of AWS and of Docker.
 	secretTexts = []string{"PRIVATE KEY-----", "PRIVATE KEY BLOCK-----", "client-key-data:", "aws_secret_access_key =", `"auths":`}
@@ -52,29 +54,72 @@ func LooksSecret(name string, content []byte) bool {
 	if hasName || slices.ContainsFunc(secretTexts, func(text string) bool { return bytes.Contains(content, []byte(text)) }) {
 		return true
 	}
-	return isText && (hasToken(content) || hasPassword(content))
+	if isText && bytes.Contains(content, []byte(`\"`)) { // a notebook has its code in strings of JSON
+		content = []byte(strings.NewReplacer(`\"`, `"`, `\n`, "\n").Replace(string(content)))
+	}
+	return isText && (hasToken(content) || hasPassword(content) || hasSecretVariable(content))
+}
+
+// literal matches a value that is no reference to a variable, and no placeholder.
+const literal = `[^\s"'${<%*/=(\[][^\s"'<(\[]{5,}`
+
+// passwordPatterns has patterns for a text in lower case. Each matches from its key, which is much faster to search for.
+var passwordPatterns = map[string]*regexp.Regexp{
+	"://": regexp.MustCompile(`^://[^\s/:@]*:[^\s/@${<%*][^\s/@]*@`), // RFC 3986, section 3.2.1
+	// An assignment to a name such as db_password, and an element of XML.
+	"passw": regexp.MustCompile(`^passw(or)?d(["']?[ \t]*[:=][ \t]*("[^"\s${<%*]{4,}"|'[^'\s${<%*]{4,}'|[\w!#+@-]{5,}\r?(\n|$))|>` +
+		literal + `</)`),
+	"--password":    regexp.MustCompile(`^--password=["']?` + literal),
+	"authorization": regexp.MustCompile(`^authorization["']?[ \t]*[:=,][ \t]*["']?(bearer|basic|token) +[\w.~+/=-]{12,}`),
+	"requirepass":   redisPassword,
+	"masterauth":    redisPassword,
 }
 
 var (
-	// A password in a URL (RFC 3986, section 3.2.1), and a literal that is assigned to a name such as db_password.
-	// Both match from the text that hasPassword has found.
-	urlPassword      = regexp.MustCompile(`^://[^\s/:@]*:[^\s/@${<%*][^\s/@]*@`)
-	assignedPassword = regexp.MustCompile(`^passw(or)?d["']?[ \t]*[:=][ \t]*("[^"\s${<%*]{4,}"|'[^'\s${<%*]{4,}'|[\w!#+@-]{5,}\r?(\n|$))`)
-	secretVariable   = regexp.MustCompile(`(?i)(^|_)(pass|passwd|pwd|token|secret|credentials?|(api|access|private|secret)_?key)$|password$`)
+	redisPassword  = regexp.MustCompile(`^\w+[ \t]+["']?` + literal)
+	secretVariable = regexp.MustCompile(
+		`(?i)(^|_)(pass|passwd|passphrase|pwd|auth|token|secret|credentials?|(api|access|private|secret)_?key)$|password$`)
+	// The value in an assignment to a name in capitals, as in a shell script, a Dockerfile or a constant.
+	assignedValue = regexp.MustCompile(`^["']?[ \t]*[:=][ \t]*["']?(` + literal + `)(["'\s]|$)`)
+	// Values that are settings, as for USE_AUTH.
+	setting = regexp.MustCompile(`(?i)^(true|false|none|null|basic|(en|dis)abled?|required|optional)$`)
 )
+
+// occurrences yields the text from each occurrence of a word on, up to a length that any secret fits in.
+func occurrences(text []byte, word string) iter.Seq[[]byte] {
+	return func(yield func([]byte) bool) {
+		for at := 0; ; at++ {
+			i := bytes.Index(text[at:], []byte(word))
+			at += i
+			if i < 0 || !yield(text[at:min(len(text), at+512)]) {
+				return
+			}
+		}
+	}
+}
 
 func hasPassword(text []byte) bool {
 	text = bytes.ToLower(text)
-	for begin, pattern := range map[string]*regexp.Regexp{"://": urlPassword, "passw": assignedPassword} {
-		for rest := text; ; rest = rest[1:] {
-			i := bytes.Index(rest, []byte(begin))
-			if i < 0 {
-				break
-			}
-			rest = rest[i:]
-			match := pattern.Find(rest[:min(len(rest), 512)])
+	for begin, pattern := range passwordPatterns {
+		for rest := range occurrences(text, begin) {
+			match := pattern.Find(rest)
 			passesVariable := begin == "passw" && bytes.Count(match, []byte("passw")) > 1 && !bytes.ContainsAny(match, `"'`)
-			if match != nil && !passesVariable {
+			isExample := bytes.HasSuffix(match, []byte(" foobared")) // in each stock redis.conf
+			if match != nil && !passesVariable && !isExample {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// hasSecretVariable reports whether a text sets a variable such as DB_PASS. Names in lower case do not count, because
+// code has many such as first_pass.
+func hasSecretVariable(text []byte) bool {
+	for _, ending := range []string{"_PASS", "PASSWORD", "PASSPHRASE", "_PWD", "_AUTH", "_TOKEN", "_SECRET", "API_KEY"} {
+		for rest := range occurrences(text, ending) {
+			match := assignedValue.FindSubmatch(rest[len(ending):])
+			if match != nil && bytes.ContainsAny(match[1], "0123456789") {
 				return true
 			}
 		}
@@ -84,7 +129,7 @@ func hasPassword(text []byte) bool {
 
 // IsSecretVariable reports whether an environment variable is likely to hold a secret.
 func IsSecretVariable(name, value string) bool {
-	isLiteral := len(value) >= 4 && !strings.HasPrefix(value, "$(") && !strings.HasPrefix(value, "/")
+	isLiteral := len(value) >= 4 && !strings.HasPrefix(value, "$(") && !strings.HasPrefix(value, "/") && !setting.MatchString(value)
 	return isLiteral && secretVariable.MatchString(name) || LooksSecret("", []byte(name+"="+value))
 }
 

@@ -63,6 +63,10 @@ func (d *Directory) WriteArchive(e *manifest.Experiment, reports []string, prepa
 			compressor := gzip.NewWriter(out)
 			w := tar.NewWriter(compressor)
 			for _, name := range names {
+				edit := edit
+				if name == ReportFile {
+					edit = withLinksTo(names, edit)
+				}
 				if err := d.pack(w, e.Name, name, edit); err != nil {
 					return err
 				}

@@ -35,7 +35,7 @@ type Comparison struct {
 	SameImages       bool         `json:"sameImages"`
 	OtherTCP         []string     `json:"otherTCP"`   // the settings that differ
 	Results          []Difference `json:"results"`    // the means
-	Statistics       []Difference `json:"statistics"` // P50, P99 and Rate, if the archive has them
+	Statistics       []Difference `json:"statistics"` // P50, P99, and Rate or Count, if the archive has them
 
 	runs int // the fewest runs of a combination
 }
@@ -54,10 +54,69 @@ type Difference struct {
 	// Margin is half the width of the 90 % confidence interval of Replay - Archive. It is nil if both sides have a single run.
 	Margin  *float64 `json:"margin"`
 	Verdict Outcome  `json:"verdict"`
+	New     bool     `json:"new,omitempty"` // the archive lacks the metric, which is Different
+}
+
+// archived returns the archive's value, or nil if it has none.
+func (d Difference) archived() *float64 {
+	if d.New {
+		return nil
+	}
+	return &d.Archive
+}
+
+// startJitter is by how many seconds the start and the end of pods can change the length of a run.
+const startJitter = 1
+
+// rows returns the statistics of the archive that are compared with those of the runs.
+func (a *Archive) rows(runs []Record, archived, measured []Summary, tolerance float64) []Summary {
+	onlyTimings := isTiming(metricNames(a.Records)[0]) // the timings come last
+	return slices.DeleteFunc(slices.Clone(archived), func(s Summary) bool {
+		i := slices.IndexFunc(runs, func(r Record) bool { return maps.Equal(r.Parameters, s.Parameters) })
+		other, found := s.in(measured, s.Statistic)
+		switch {
+		case i < 0 || s.repeatsMean:
+			return true
+		case s.Statistic == Count: // a rate says the same, and so does the mean of a single sample
+			_, hasRate := s.in(archived, Rate)
+			return hasRate || !found || s.Max == 1 && other.Max == 1
+		case isTiming(s.Metric) && !onlyTimings:
+			samePlatform := runs[i].Versions.Kubernetes == a.Records[0].Versions.Kubernetes
+			changed := found && math.Abs(other.Mean-s.Mean) > max(startJitter, tolerance/100*s.Mean)
+			return s.Metric != Seconds || !samePlatform || !changed
+		}
+		return false
+	})
+}
+
+// in finds a statistic of the same metric and combination among summaries.
+func (s Summary) in(summaries []Summary, statistic Statistic) (Summary, bool) {
+	for _, other := range summaries {
+		if other.Metric == s.Metric && other.Statistic == statistic && maps.Equal(other.Parameters, s.Parameters) {
+			return other, true
+		}
+	}
+	return Summary{}, false
+}
+
+// newMetrics returns a row for each metric that the archive lacks, in the combinations that it has.
+func (a *Archive) newMetrics(archived, measured []Summary) (rows []Difference) {
+	for _, s := range measured {
+		if s.Statistic != Mean || isTiming(s.Metric) || a.Original(s.Parameters, 1).Combination == 0 {
+			continue
+		}
+		if _, known := s.in(archived, Mean); !known {
+			rows = append(rows, Difference{
+				Parameters: s.Parameters, Metric: s.Metric, Statistic: Mean, Replay: &s.Mean, DeviationPercent: 100, Verdict: Different, New: true,
+			})
+		}
+	}
+	return rows
 }
 
 // Compare compares runs with those of the archive that have the same parameters: their placement, images and TCP settings,
-// and the metrics that the pods wrote. The timings depend on the cluster, so they count only if there are no other metrics.
+// and the metrics that the pods wrote. The timings depend on the cluster, so beside other metrics only a clear change of
+// the length of a run counts.
 // tolerance is in percent of the archive's values.
 func (a *Archive) Compare(runs []Record, tolerance float64) *Comparison {
 	c := &Comparison{TolerancePercent: tolerance, SamePlacement: true, SameImages: true, OtherTCP: []string{}}
@@ -70,12 +129,9 @@ func (a *Archive) Compare(runs []Record, tolerance float64) *Comparison {
 	}
 	slices.Sort(c.OtherTCP)
 	c.OtherTCP = slices.Compact(c.OtherTCP)
-	onlyTimings := isTiming(metricNames(a.Records)[0]) // the timings come last
-	measured := Summarise(runs, Mean, P50, P99, Rate)
-	compared := slices.DeleteFunc(Summarise(a.Records, Mean, P50, P99, Rate), func(s Summary) bool {
-		hasRun := slices.ContainsFunc(runs, func(r Record) bool { return maps.Equal(r.Parameters, s.Parameters) })
-		return !hasRun || s.repeatsMean || isTiming(s.Metric) && !onlyTimings
-	})
+	statistics := []Statistic{Mean, P50, P99, Rate, Count}
+	stored, measured := Summarise(a.Records, statistics...), Summarise(runs, statistics...)
+	compared := a.rows(runs, stored, measured, tolerance)
 	test := equivalenceTest{tolerance / 100, len(compared)}
 	var open [][2]Summary // the undecided rows
 	for _, archived := range compared {
@@ -95,6 +151,10 @@ func (a *Archive) Compare(runs []Record, tolerance float64) *Comparison {
 		} else {
 			c.Statistics = append(c.Statistics, d)
 		}
+	}
+	for _, d := range a.newMetrics(stored, measured) {
+		c.Results = append(c.Results, d)
+		c.DeviationPercent = max(c.DeviationPercent, d.DeviationPercent)
 	}
 	switch {
 	case slices.ContainsFunc(c.All(), func(d Difference) bool { return d.Verdict == Different }):
@@ -130,6 +190,9 @@ func (c *Comparison) Sentence() string {
 		all := c.All()
 		d := all[slices.IndexFunc(all, func(d Difference) bool { return d.Verdict == Different })]
 		name := fmt.Sprintf("the %s of %s%s", d.Statistic, d.Metric, withParameters(d.Parameters))
+		if d.New {
+			return "different: " + name + " is new"
+		}
 		if d.Replay == nil {
 			return "different: " + name + " is missing"
 		}

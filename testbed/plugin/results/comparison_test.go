@@ -3,6 +3,7 @@ package results
 import (
 	"math"
 	"math/rand/v2"
+	"strings"
 	"testing"
 )
 
@@ -57,5 +58,27 @@ func TestComparisonHasThreeVerdictsAndSaysWhatWouldDecide(t *testing.T) {
 	}
 	if c := single.Compare(runsWith(99, 100, 101), 10); c.Verdict != Equivalent {
 		t.Errorf("got %+v", c)
+	}
+}
+
+func TestComparisonSeesCountsLengthsAndNewMetrics(t *testing.T) {
+	runs := func(count, seconds float64, more ...string) []Record {
+		r := Record{Combination: 1, Metrics: map[string]float64{"a": 100, Seconds: seconds}}
+		r.Statistics = map[string]map[Statistic]float64{"a": {Count: count}}
+		for _, metric := range more {
+			r.Metrics[metric] = 50
+		}
+		return []Record{r, r}
+	}
+	a := Archive{Records: runs(100, 0.3)}
+	for want, records := range map[string][]Record{
+		"equivalent":                             runs(100, 0.6),
+		"different: the count of a differs":      runs(50, 0.3),
+		"different: the mean of seconds differs": runs(100, 2.1),
+		"different: the mean of failures is new": runs(100, 0.3, "failures"),
+	} {
+		if got := a.Compare(records, 10).Sentence(); !strings.HasPrefix(got, want) {
+			t.Errorf("got %q, want %q", got, want)
+		}
 	}
 }

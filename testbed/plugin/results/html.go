@@ -1,19 +1,24 @@
 package results
 
 import (
+	"archive/tar"
 	"bytes"
 	"cmp"
 	_ "embed" // for the template
 	"fmt"
+	"html"
 	"html/template"
 	"io"
 	"maps"
+	"net/url"
+	"regexp"
 	"slices"
 	"strings"
 
 	"github.com/planetmesh/planetmesh/testbed/plugin/disturbance"
 	"github.com/planetmesh/planetmesh/testbed/plugin/figure"
 	"github.com/planetmesh/planetmesh/testbed/plugin/rtt"
+	"github.com/planetmesh/planetmesh/testbed/project"
 )
 
 // ReportFile is the name of the report in a Directory.
@@ -79,7 +84,7 @@ func (c *Comparison) Rows() [][]string {
 	rows := [][]string{{"METRIC", "PARAMETERS", "ARCHIVE", "REPLAY", "DEVIATION", "MARGIN", "VERDICT"}}
 	for _, d := range c.All() {
 		rows = append(rows, []string{strings.TrimSuffix(d.Metric+" "+string(d.Statistic), " mean"), cmp.Or(d.Parameters.String(), "-"),
-			short(&d.Archive), short(d.Replay), fmt.Sprintf("%.1f %%", d.DeviationPercent), short(d.Margin), string(d.Verdict)})
+			short(d.archived()), short(d.Replay), fmt.Sprintf("%.1f %%", d.DeviationPercent), short(d.Margin), string(d.Verdict)})
 	}
 	return rows
 }
@@ -155,6 +160,28 @@ func (r *report) writePage(tables []string) (names []string, err error) {
 			Files                     []string
 		}{r.experiment.Name, r.All(), r.Cautions(), sections, chosen, r.result(), r.tally(), r.emulation(), r.comparison, files})
 	})
+}
+
+// fileLink matches the links of report.html to files.
+var fileLink = regexp.MustCompile(`<a href="([^"]*)" download>[^<]*</a>`)
+
+// withLinksTo returns an edit of report.html that keeps only the links to the given files, and then applies next.
+func withLinksTo(names []string, next project.Edit) project.Edit {
+	return func(h *tar.Header, content io.Reader) (io.Reader, error) {
+		page, err := io.ReadAll(content)
+		if err != nil {
+			return nil, err
+		}
+		page = fileLink.ReplaceAllFunc(page, func(link []byte) []byte {
+			name, _ := url.PathUnescape(html.UnescapeString(string(fileLink.FindSubmatch(link)[1]))) // the template has escaped it
+			if !slices.Contains(names, name) {
+				return nil
+			}
+			return link
+		})
+		h.Size = int64(len(page))
+		return next(h, bytes.NewReader(page))
+	}
 }
 
 // tally returns a sentence with the numbers of valid runs and of runs that count.

@@ -149,11 +149,13 @@ func TestComparison(t *testing.T) {
 		then, now m
 		want      float64
 	}{
-		"the largest counts":       {m{"a": 8, "b": -8}, m{"a": 9, "b": -6}, 25},
-		"timings do not count":     {m{"a": 8, Seconds: 1}, m{"a": 8, Seconds: 9}, 0},
-		"unless there are no more": {m{Seconds: 8}, m{Seconds: 12}, 50},
-		"a missing metric":         {m{"a": 8}, m{Seconds: 1}, 100},
-		"zero":                     {m{"a": 0, "b": 0}, m{"a": 0, "b": 1}, 100},
+		"the largest counts":         {m{"a": 8, "b": -8}, m{"a": 9, "b": -6}, 25},
+		"small timings do not count": {m{"a": 8, Seconds: 1}, m{"a": 8, Seconds: 1.9}, 0},
+		"nor does the start":         {m{"a": 8, ReadySeconds: 1}, m{"a": 8, ReadySeconds: 9}, 0},
+		"a much longer run does":     {m{"a": 8, Seconds: 1}, m{"a": 8, Seconds: 9}, 800},
+		"timings without metrics":    {m{Seconds: 8}, m{Seconds: 12}, 50},
+		"a missing metric":           {m{"a": 8}, m{Seconds: 1}, 100},
+		"zero":                       {m{"a": 0, "b": 0}, m{"a": 0, "b": 1}, 100},
 	} {
 		a := Archive{Records: record("kyoto", tt.then)}
 		if c := a.Compare(record("kyoto", tt.now), 0); c.DeviationPercent != tt.want || !c.SamePlacement ||

@@ -112,7 +112,7 @@ func (r *report) summaryTables() []*table {
 	}
 	t := newTable("comparison.csv", r.experiment, "metric", "archive", "replay", "deviation_percent", "margin", "verdict")
 	for _, d := range r.comparison.Results {
-		t.add(d.Parameters, d.Metric, number(d.Archive), optional(d.Replay, 10), number(d.DeviationPercent),
+		t.add(d.Parameters, d.Metric, optional(d.archived(), 10), optional(d.Replay, 10), number(d.DeviationPercent),
 			optional(d.Margin, 10), string(d.Verdict))
 	}
 	return []*table{means, statistics, t}
