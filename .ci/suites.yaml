@@ -459,8 +459,8 @@ suites:
 
   - name: e2e-site
     tier: heavy
-    help: Chromium searches the manual's site, follows every link and draws the diagrams; root or user namespaces
-    about: docs/... packaging/site/... lab/sitetest/... lab/browser
+    help: Chromium searches the manual's site, follows every link, draws the diagrams, and opens a report; root or user namespaces
+    about: docs/... packaging/site/... lab/sitetest/... lab/browser testbed/plugin/results
     needs: chromium ip nft
     builds: site
     run: netns_test -tags site -count=1 "$@" ./lab/sitetest
