@@ -95,7 +95,7 @@ groups:
           summary: "Router {{ $labels.attachment }} at {{ $labels.instance }} is down"
           description: "Its last error is in: meshd status"
 
-      # A certificate of 30 days is renewed when 15 are left. Adjust the 10 days if you set certificateLifetime.
+      # MeshdUnhealthy reports an overdue renewal a year earlier. Adjust the 10 days if certificateLifetime is below 30 days.
       - alert: MeshdCertificateNotRenewed
         expr: meshd_certificate_remaining_seconds{certificate="gateway"} < 10 * 86400
         for: 15m

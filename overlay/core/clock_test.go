@@ -118,7 +118,7 @@ func TestGatewayStoppedWhileItsClockWasFarAhead(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		ahead.Store(int64(40 * day))
+		ahead.Store(int64(406 * day))
 		if err := m.Close(); err != nil {
 			t.Fatal(err)
 		}
@@ -146,7 +146,7 @@ func TestGatewayStoppedWhileItsClockWasYearsAheadRenewsAfterItsExpiry(t *testing
 		time.Sleep(10 * time.Second) // virtual: they meet
 		ahead.Store(int64(730 * day))
 		w.must(m.Close())
-		w.sleepUntil(time.Now().Add(50 * day))
+		w.sleepUntil(time.Now().Add(416 * day))
 		w.startAll()
 		w.mustConverge(2, 5*time.Minute)
 	})
@@ -178,7 +178,7 @@ func TestHostWithoutABatteryGoesByWhatItHasSeen(t *testing.T) {
 }
 
 // TestMemberWhoseClockIsAheadRenewsOnce, and not at every look: what it gets is
-// always older than half of its life by that clock.
+// always due for a renewal by that clock.
 func TestMemberWhoseClockIsAheadRenewsOnce(t *testing.T) {
 	testwait.Long(t)
 	t.Parallel()
@@ -202,11 +202,11 @@ func TestClockSetBackBringsNoOldCertificateToLife(t *testing.T) {
 		birth := time.Now()
 		w := newWorld(t, 3, overlaytest.Options{Link: overlaytest.Link{Delay: 5 * time.Millisecond}, Seed: 3})
 		defer w.stop()
-		w.sleepUntil(birth.Add(16 * day))
+		w.sleepUntil(birth.Add(382 * day))
 		w.start(0)
 		w.start(1)
 		w.until(5*time.Minute, "renewal", func() bool { return peerStatus(w.meshes[0], "gw-site1").Generation == 2 })
-		w.sleepUntil(birth.Add(31 * day))
+		w.sleepUntil(birth.Add(397 * day))
 		w.start(0)
 		w.start(1)
 		w.mustConverge(2, time.Minute)

@@ -198,8 +198,8 @@ type Config struct {
 	// Acknowledged names the findings that the operator has accepted, which the status then shows as notes. Each entry
 	// is the name of a check, optionally followed by a space and a part of the cause.
 	Acknowledged []string
-	// CertificateLifetime is the lifetime of the certificates that this gateway issues, from two minutes to 30 days;
-	// zero means 30 days.
+	// CertificateLifetime is the lifetime of the certificates that this gateway issues, from two minutes to 396 days;
+	// zero means 396 days.
 	CertificateLifetime time.Duration
 
 	// LocalAddrs returns the underlay addresses of this host; nil means

@@ -96,7 +96,7 @@ func TestMeshOutlivesItsFounder(t *testing.T) {
 			w.sleepUntil(time.Now().Add(20 * day))
 			w.startAll(1, 2, 3)
 			w.until(3*time.Minute, "renewals", func() bool {
-				return !slices.ContainsFunc(w.meshes[1:], func(m *core.Mesh) bool { return time.Until(m.Status().Self.NotAfter) < 29*day })
+				return !slices.ContainsFunc(w.meshes[1:], func(m *core.Mesh) bool { return time.Until(m.Status().Self.NotAfter) < 395*day })
 			})
 			w.mustConverge(3, time.Minute)
 		}
@@ -180,7 +180,7 @@ func TestRemovalOutlastsARenewalBehindAPartition(t *testing.T) {
 		w.must(err)
 		w.sleepUntil(time.Now().Add(20 * day))
 		w.startAll(1, 3)
-		w.until(3*time.Minute, "renewal", func() bool { return time.Until(w.meshes[3].Status().Self.NotAfter) > 29*day })
+		w.until(3*time.Minute, "renewal", func() bool { return time.Until(w.meshes[3].Status().Self.NotAfter) > 395*day })
 		w.network.Heal()
 		w.start(0)
 		w.routesTo("10.3.0.0/16", "", 1)

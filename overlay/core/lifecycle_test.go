@@ -923,7 +923,7 @@ func TestCertificatesAreRenewedAtHalfTheirLifeWhileTheMeshIsUp(t *testing.T) {
 		var events []<-chan core.Event
 		for i := range 3 {
 			events = append(events, w.meshes[i].Watch(t.Context()))
-			if got := w.meshes[i].Status().Self.NotAfter; !got.Equal(birth.Add(30 * day).Truncate(time.Second)) {
+			if got := w.meshes[i].Status().Self.NotAfter; !got.Equal(birth.Add(396 * day).Truncate(time.Second)) {
 				t.Errorf("gateway %d is certified until %v", i, got)
 			}
 		}
@@ -938,7 +938,7 @@ func TestCertificatesAreRenewedAtHalfTheirLifeWhileTheMeshIsUp(t *testing.T) {
 			return true
 		}
 		if time.Sleep(4 * time.Minute); renewed() { // virtual
-			t.Error("certificates were renewed before half of their life")
+			t.Error("certificates were renewed before 15 days")
 		}
 		w.until(10*time.Minute, "all are of generation 2 everywhere", renewed)
 		time.Sleep(5 * time.Minute) // virtual
@@ -948,8 +948,8 @@ func TestCertificatesAreRenewedAtHalfTheirLifeWhileTheMeshIsUp(t *testing.T) {
 				t.Errorf("gateway %d reports %+v during the renewal", i, <-c)
 			}
 			s := w.meshes[i].Status()
-			if left := s.Self.NotAfter.Sub(birth); left < 44*day {
-				t.Errorf("gateway %d is certified for %v after the beginning, want 45 days", i, left)
+			if left := s.Self.NotAfter.Sub(birth); left < 410*day {
+				t.Errorf("gateway %d is certified for %v after the beginning, want 411 days", i, left)
 			}
 			for _, warning := range s.Warnings {
 				t.Errorf("gateway %d warns: %s", i, warning)
@@ -1001,18 +1001,18 @@ func TestExpiredPeerLosesItsRoutesWhateverItSays(t *testing.T) {
 		defer w.stop()
 		// The others renew in time, and so late that their next renewal is not due when they start again: the slow
 		// clock below would reject those certificates. Gateway 2 is away.
-		w.sleepUntil(birth.Add(16 * day))
+		w.sleepUntil(birth.Add(382 * day))
 		w.start(0)
 		w.start(1)
 		w.until(5*time.Minute, "renewal", func() bool { return peerStatus(w.meshes[0], "gw-site1").Generation == 2 })
 		// It comes back within the tolerance for clocks, with a clock that says that
 		// it is not yet time to renew.
-		const late = 30*day + 110*time.Minute
+		const late = 396*day + 110*time.Minute
 		w.sleepUntil(birth.Add(late))
 		w.start(0)
 		w.start(1)
 		cfg := w.config(2)
-		cfg.Now = func() time.Time { return time.Now().Add(15*day - time.Hour - late) }
+		cfg.Now = func() time.Time { return time.Now().Add(382*day - late) }
 		slow, err := core.Open(t.Context(), cfg)
 		if err != nil {
 			t.Fatal(err)
@@ -1029,7 +1029,7 @@ func TestExpiredPeerLosesItsRoutesWhateverItSays(t *testing.T) {
 			return true
 		}
 		w.until(20*time.Minute, "routes of the expired gateway are gone", gone)
-		if since := time.Since(birth); since < 30*day+2*time.Hour {
+		if since := time.Since(birth); since < 396*day+2*time.Hour {
 			t.Errorf("gone after %v, which is within the tolerance", since)
 		}
 		removed := false
@@ -1060,7 +1060,7 @@ func TestExpiredCertificateDoesNotOpenWithAClockThatWasSetBack(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		birth := time.Now()
 		w := newIssuer(t)
-		w.sleepUntil(birth.Add(30*day + 3*time.Hour))
+		w.sleepUntil(birth.Add(396*day + 3*time.Hour))
 		cfg := w.config(0)
 		// A clock that was set back does not bring it to life again: what it showed
 		// before is on disk.
@@ -1069,7 +1069,7 @@ func TestExpiredCertificateDoesNotOpenWithAClockThatWasSetBack(t *testing.T) {
 			t.Fatal(err)
 		}
 		cfg.Store, cfg.Now = before, func() time.Time { return birth }
-		if err := w.mustNotOpen("clock set back", cfg); err != nil && !strings.Contains(err.Error(), "ended 2000-01-31") {
+		if err := w.mustNotOpen("clock set back", cfg); err != nil && !strings.Contains(err.Error(), "ended 2001-01-31") {
 			t.Errorf("clock set back: got %v", err)
 		}
 	})

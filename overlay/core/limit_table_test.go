@@ -38,7 +38,7 @@ func TestManualHasTheSizeLimitsOfTheCode(t *testing.T) {
 	}{
 		{"gateways of an organisation", gauge("gateways"), "a gateway that connects takes the place of one that is down (`record.evicted`); else the audit log has the refusal"},
 		{"running gateways and open tickets of an organisation", gauge("gateways_and_tickets"), noTicket},
-		{"its permanent members, open tickets and revocations of 31 days", gauge("members_and_revocations"), noTicket},
+		{"its permanent members, open tickets and revocations of 13 months", gauge("members_and_revocations"), noTicket},
 		{"its ledger entries", gauge("ledger_entries"), noTicket},
 		{"its revocations", trust.RevocationQuota, "`meshd remove` fails with an error"},
 		{"members of one ticket at a time", trust.MaxSlots, "joins are refused; the issuer warns from 80 %"},

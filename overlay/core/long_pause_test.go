@@ -3,7 +3,6 @@ package core_test
 import (
 	"net/netip"
 	"slices"
-	"strings"
 	"testing"
 	"time"
 
@@ -19,17 +18,16 @@ func (w *world) excluded(i int, want core.Exclusion) {
 func TestIssuerThatWasOffCertifiesItself(t *testing.T) {
 	t.Parallel()
 	withSecret(t, func(t *testing.T, w *world, _ core.Secret) {
-		for _, off := range []time.Duration{31 * day, 900 * day} {
+		for _, off := range []time.Duration{397 * day, 900 * day} {
 			w.sleepUntil(time.Now().Add(off))
 			w.start(0)
-			if s := w.meshes[0].Status(); time.Until(s.Self.NotAfter) < 29*day || len(s.Warnings) > 0 {
+			if s := w.meshes[0].Status(); time.Until(s.Self.NotAfter) < 395*day || len(s.Warnings) > 0 {
 				t.Errorf("after %v: certified until %v; warnings %q", off, s.Self.NotAfter, s.Warnings)
 			}
 		}
-		if _, err := core.Open(t.Context(), w.config(1)); err == nil ||
-			!strings.Contains(err.Error(), "meshd ticket --site site1 --gateway gw-site1 --prefix 10.1.0.0/16") {
-			t.Errorf("the error does not name the fix: %v", err)
-		}
+		w.start(1)
+		w.warns(1, "more than a year", "meshd replace gw-site1")
+		w.lose(1)
 		w.letIn(0, "site1", "gw-site1", "10.1.0.0/16")
 		w.routesTo("10.1.0.0/16", "gw-site1", 0)
 	})
@@ -55,12 +53,13 @@ func TestMeshThatWasOffStartsInAnyOrder(t *testing.T) {
 	testwait.Long(t)
 	t.Parallel()
 	withSecret(t, func(t *testing.T, w *world, _ core.Secret) {
+		isCurrent := func(p core.PeerStatus) bool { return p.State != core.PeerExpired }
 		for _, order := range [][]int{{0, 1, 2, 3}, {3, 2, 1, 0}, {2, 0, 3, 1}} {
-			w.sleepUntil(time.Now().Add(365 * day))
+			w.sleepUntil(time.Now().Add(731 * day))
 			for _, i := range order {
 				w.start(i)
 				time.Sleep(5 * time.Second) // virtual
-				if w.meshes[0] == nil && len(w.meshes[i].Status().Peers) > 0 {
+				if w.meshes[0] == nil && slices.ContainsFunc(w.meshes[i].Status().Peers, isCurrent) {
 					t.Errorf("gateway %d has peers before an issuer runs", i)
 				}
 			}
@@ -72,7 +71,7 @@ func TestMeshThatWasOffStartsInAnyOrder(t *testing.T) {
 func TestExpiredMemberRenewsThroughAnotherMember(t *testing.T) {
 	t.Parallel()
 	withSecret(t, func(_ *testing.T, w *world, _ core.Secret) {
-		w.sleepUntil(time.Now().Add(100 * day))
+		w.sleepUntil(time.Now().Add(466 * day))
 		w.network.Cut(underlay(0), underlay(3))
 		w.network.Cut(underlay(3), underlay(0))
 		w.start(3)
@@ -88,7 +87,7 @@ func TestExpiredMemberRenewsThroughAnotherMember(t *testing.T) {
 func TestExpiredMemberRenewsAtAGatewayThatCallsIt(t *testing.T) {
 	t.Parallel()
 	withSecret(t, func(_ *testing.T, w *world, _ core.Secret) {
-		w.sleepUntil(time.Now().Add(100 * day))
+		w.sleepUntil(time.Now().Add(466 * day))
 		w.must(w.stores[1].Delete("peers"))
 		w.must(w.stores[1].Delete("seeds"))
 		w.startAll(1, 0)
@@ -98,7 +97,7 @@ func TestExpiredMemberRenewsAtAGatewayThatCallsIt(t *testing.T) {
 func TestCertificateThatExpiresInAPartitionIsRenewedAfterIt(t *testing.T) {
 	t.Parallel()
 	withSecret(t, func(_ *testing.T, w *world, _ core.Secret) {
-		w.sleepUntil(time.Now().Add(30*day + 2*time.Hour - time.Minute))
+		w.sleepUntil(time.Now().Add(396*day + 2*time.Hour - time.Minute))
 		w.network.Partition([]netip.Addr{underlay(1)})
 		w.start(0)
 		w.start(1)
@@ -114,7 +113,7 @@ func TestExpiredGatewaysFollowTheRootCAsThatTheyMissed(t *testing.T) {
 	t.Parallel()
 	withSecret(t, func(t *testing.T, w *world, secret core.Secret) {
 		w.must(w.meshes[0].Trust().AddIssuer(t.Context(), "gw-site2"))
-		w.sleepUntil(time.Now().Add(40 * day))
+		w.sleepUntil(time.Now().Add(406 * day))
 		w.startAll(0, 1)
 		secret = w.mustRecover(0, core.RecoverRequest{Secret: secret, KeepIssuers: true}, "gw-site2", "gw-site3")
 		w.lose(0)
@@ -131,7 +130,7 @@ func TestExpiredGatewaysFollowTheRootCAsThatTheyMissed(t *testing.T) {
 func TestExpiredMemberRecoversAMeshWhoseIssuerIsLost(t *testing.T) {
 	t.Parallel()
 	withSecret(t, func(_ *testing.T, w *world, secret core.Secret) {
-		w.sleepUntil(time.Now().Add(200 * day))
+		w.sleepUntil(time.Now().Add(566 * day))
 		w.start(1)
 		w.mustRecover(1, core.RecoverRequest{Secret: secret, Without: []string{"gw-site0"}}, "gw-site2", "gw-site3")
 		w.startAll(2, 3)
@@ -168,7 +167,7 @@ func TestExpiredGatewayThatIsNoMemberIsRefusedAndTold(t *testing.T) {
 				w.lose(3)
 				c.end(w, secret)
 				time.Sleep(5 * time.Second) // virtual
-				w.sleepUntil(time.Now().Add(300 * day))
+				w.sleepUntil(time.Now().Add(666 * day))
 				others := []int{0, 1, 2, 4}[:len(w.meshes)-1]
 				w.startAll(others...)
 				w.start(3)
@@ -190,7 +189,7 @@ func TestRecoveryAfterALongPauseKeepsNoRemovedGateway(t *testing.T) {
 		_, err := w.issuer(0).Remove("site3")
 		w.must(err)
 		w.routesTo("10.3.0.0/16", "", 1)
-		w.sleepUntil(time.Now().Add(100 * day))
+		w.sleepUntil(time.Now().Add(466 * day))
 		w.start(1)
 		w.mustRecover(1, core.RecoverRequest{Secret: secret}, "gw-site0", "gw-site2")
 	})

@@ -24,7 +24,7 @@ import (
 )
 
 // Open starts the gateway that Init or Join created, and returns when the gateway is ready to talk to peers. Open
-// waits neither for a peer to answer, nor for the renewal of a certificate that expired within the last year. ctx
+// waits neither for a peer to answer, nor for the renewal of a certificate that has expired. ctx
 // bounds Open alone.
 //
 // If Open fails, it leaves the host as CloseToRestart does, so that no packet of the mesh leaves through an uplink.

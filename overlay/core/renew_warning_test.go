@@ -29,7 +29,7 @@ func TestFailedRenewalNamesItsCause(t *testing.T) {
 			w.lose(0)
 			clock.Store(int64(16 * day))
 		},
-		"expired by the clock here": func(_ *world, clock *atomic.Int64) { clock.Store(int64(40 * day)) },
+		"expired by the clock here": func(_ *world, clock *atomic.Int64) { clock.Store(int64(406 * day)) },
 		"enrolled again": func(w *world, clock *atomic.Int64) {
 			_, err := w.join(2, new(core.MemStore), w.mustTicket(core.TicketRequest{Site: "site1", Gateway: "gw-site1"}))
 			w.must(err)

@@ -50,7 +50,7 @@ func TestRestoredIssuerRenewsWhoGotNewKeysSince(t *testing.T) {
 		w.startAll(0, 1, 2, replaced)
 		time.Sleep(5 * time.Minute) // virtual
 		for _, i := range []int{1, 2, replaced} {
-			if s := w.meshes[i].Status(); time.Until(s.Self.NotAfter) < 29*day {
+			if s := w.meshes[i].Status(); time.Until(s.Self.NotAfter) < 395*day {
 				t.Errorf("%s is not renewed: %q", s.Self.Gateway, s.Warnings)
 			}
 		}
@@ -87,7 +87,7 @@ func TestRemovalOutlastsARestoreAfterItsRevocationHasExpired(t *testing.T) {
 		_, err := w.issuer(0).Remove("site3")
 		w.must(err)
 		time.Sleep(10 * time.Second) // virtual: all hear of it
-		w.sleepUntil(time.Now().Add(40 * day))
+		w.sleepUntil(time.Now().Add(406 * day))
 		w.stores[0] = backup
 		for i := range 3 {
 			w.start(i)

@@ -53,7 +53,7 @@ func (w *world) joinMany(site string, n int) (names []string) {
 	return names
 }
 
-// The quota of revocations is for a month, so entries must expire.
+// The quota of revocations is for 13 months, so entries must expire.
 func TestRevocationIsDroppedOnceItHasExpired(t *testing.T) {
 	testwait.Long(t)
 	t.Parallel()
@@ -62,7 +62,8 @@ func TestRevocationIsDroppedOnceItHasExpired(t *testing.T) {
 		defer w.stop()
 		w.startAll(1, 2)
 		w.removeMany("old", 1)
-		w.liveFor(64, 0, 1, 2)
+		w.sleepUntil(time.Now().Add(382 * day))
+		w.liveFor(48, 0, 1, 2)
 		time.Sleep(20 * time.Minute) // virtual
 		for i := range 3 {
 			// The file is written only when an entry is new: empty it, and see whether it comes back.

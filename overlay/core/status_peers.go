@@ -132,14 +132,15 @@ func formatDuration(d time.Duration) string {
 }
 
 // peerStatuses describes every other gateway that has a record, with two exceptions. If either end is a leaf, the peer is
-// listed only during a session. An ephemeral member is not listed after its membership has ended.
+// listed only during a session. An ephemeral member is not listed after its membership has ended, and any other
+// former member for at most a month.
 func (m *Mesh) peerStatuses(now time.Time) []PeerStatus {
 	stats := m.device.Stats()
-	records := m.registry.All()
+	records := append(m.registry.All(), m.registry.Expired()...)
 	out := make([]PeerStatus, 0, len(records))
 	slices.SortFunc(records, peers.ByName)
 	for _, r := range records {
-		if r.ID == m.self.ID || !m.leaves.IsPeer(r) {
+		if r.ID == m.self.ID || !m.leaves.IsPeer(r) || m.registry.LongGone(r) {
 			continue
 		}
 		if r.Chain.Certificate.Ephemeral && !m.registry.IsMember(r) {

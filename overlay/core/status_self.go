@@ -63,6 +63,8 @@ type SelfStatus struct {
 	// OffloadsOff names the offloads that Config.Offload or the kernel version has turned off.
 	OffloadsOff []string `json:"offloadsOff,omitempty"`
 
+	// RenewalDue is when this gateway asks for its next certificate.
+	RenewalDue time.Time `json:"renewalDue,omitzero"`
 	// CANotAfter is when the delegation of the intermediate CA expires. The certificate is renewed under that
 	// delegation.
 	CANotAfter time.Time `json:"caNotAfter,omitzero"`
@@ -153,6 +155,7 @@ func (m *Mesh) Self() SelfStatus {
 		Drained:       m.lans.Drained(),
 		Ephemeral:     c.Ephemeral,
 		Address:       c.Address.Addr(),
+		RenewalDue:    c.RenewalDue(),
 		CANotAfter:    chain.Delegation.NotAfter,
 		Map:           slices.Clone(m.cfg.Map),
 		Domains:       slices.Clone(c.Domains),

@@ -39,14 +39,14 @@ func TestShortJobRenewsItsCertificate(t *testing.T) {
 		}
 		first := run(job)
 		if ahead.Store(int64(14 * day)); !run(job).Equal(first) {
-			t.Error("the certificate was renewed before half of its lifetime")
+			t.Error("the certificate was renewed before 15 days")
 		}
 		if ahead.Store(int64(16 * day)); !run(job).After(first) {
 			t.Error("the job has not renewed its certificate")
 		}
 		check(g.Close())
 
-		ahead.Store(int64(50 * day))
+		ahead.Store(int64(416 * day))
 		if _, err := fetch(t, mesh.start(job), "tcp", "hq:80"); !errors.Is(err, overlay.ErrNoPath) || !strings.Contains(err.Error(), "the certificate of this gateway ended") {
 			t.Errorf("dial with an expired certificate: %v", err)
 		}

@@ -65,6 +65,14 @@ func healthCases() map[string]healthCase {
 		p.Site = "b"
 		return func(s *ctl.Status) { s.Peers[1] = p }
 	}
+	third := func(p core.PeerStatus) func(*ctl.Status) {
+		p.Gateway = "hub"
+		p.Site = "c"
+		return func(s *ctl.Status) { s.Peers = append(s.Peers, p) }
+	}
+	overdue := func(days int) func(*ctl.Status) {
+		return func(s *ctl.Status) { s.Self.RenewalDue = s.Time.AddDate(0, 0, -days) }
+	}
 	server := func(inPlace bool) func(*ctl.Status) {
 		return func(s *ctl.Status) {
 			s.Attachments = []attach.Status{{Name: "vpn", Mode: attach.ModeServer, State: attach.StateDown, InPlace: inPlace}}
@@ -90,19 +98,22 @@ func healthCases() map[string]healthCase {
 		"expired":  {change: func(s *ctl.Status) { s.Time = s.Time.Add(2 * time.Hour) }, says: "expired at", moves: true},
 		"standby":  {change: func(s *ctl.Status) { s.Routes[0].Carrier = "gw-a2" }, healthy: true, says: allUp, moves: true},
 
-		"the standby is down":    {change: func(s *ctl.Status) { s.Peers[0].State = down }, healthy: true, says: "1 of 2 other gateways up"},
-		"the other site is down": {change: remote(core.PeerStatus{State: down}), says: "no gateway of another site answers"},
-		"a laptop is down":       {change: remote(core.PeerStatus{State: down, Intermittent: true}), healthy: true, says: "1 of 2"},
-		"a blocked tunnel":       {change: remote(core.PeerStatus{State: down, Blocked: true}), says: "gw-b: it answers probes, but WireGuard"},
-		"a one-way tunnel":       {change: remote(core.PeerStatus{State: down, OneWay: true}), says: "has no tunnel to this gateway"},
+		"the standby is down":          {change: func(s *ctl.Status) { s.Peers[0].State = down }, says: "no tunnel works to gw-a2"},
+		"a third site has expired":     {change: third(core.PeerStatus{State: core.PeerExpired}), says: "no tunnel works to hub"},
+		"a third site was revoked":     {change: third(core.PeerStatus{State: core.PeerRevoked}), healthy: true, says: allUp},
+		"a partner's site is down":     {change: third(core.PeerStatus{State: down, Organisation: "eth"}), healthy: true, says: "2 of 3"},
+		"a renewal is 14 days overdue": {change: overdue(14), healthy: true, says: allUp},
+		"a renewal is 15 days overdue": {change: overdue(15), says: "no issuer has renewed the certificate"},
+		"the other site is down":       {change: remote(core.PeerStatus{State: down}), says: "no gateway of another site answers"},
+		"a laptop is down":             {change: remote(core.PeerStatus{State: down, Intermittent: true}), healthy: true, says: "1 of 2"},
+		"a blocked tunnel":             {change: remote(core.PeerStatus{State: down, Blocked: true}), says: "gw-b: it answers probes, but WireGuard"},
+		"a one-way tunnel":             {change: remote(core.PeerStatus{State: down, OneWay: true}), says: "has no tunnel to this gateway"},
 		"an untested tunnel": {
 			change: remote(core.PeerStatus{State: core.PeerUp, TxBytes: 148}), healthy: true,
 			says: "unknown: no WireGuard packet has arrived yet from gw-b",
 		},
 		"a blocked tunnel beside an idle tunnel": {healthy: true, says: "unknown: whether the fault that blocks the tunnel to hub",
-			change: func(s *ctl.Status) {
-				s.Peers = append(s.Peers, core.PeerStatus{Gateway: "hub", Site: "c", State: down, Blocked: true})
-			},
+			change: third(core.PeerStatus{State: down, Blocked: true, Organisation: "eth"}),
 		},
 		"no peer answers a gateway of a pair": {says: "no other gateway answers; no cable", moves: true, change: func(s *ctl.Status) {
 			s.Peers[0].State = down

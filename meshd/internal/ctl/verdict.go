@@ -6,6 +6,7 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/internal/text/textfmt"
@@ -18,7 +19,7 @@ import (
 //
 //   - With prefixes: do the other sites send all of them to this gateway? keepalived then keeps the LAN's virtual IP
 //     address here, so that both directions of a connection pass the same gateway.
-//   - Without prefixes: does this gateway forward traffic? Only an observed fault fails the check.
+//   - Without prefixes: does this gateway forward traffic to all members, and will it go on? Only an observed fault fails the check.
 //     A mere suspicion is listed as unknown.
 func (s Status) Health(prefixes []netip.Prefix) Health {
 	h := Health{Version: Version, Unknown: s.unknowns()}
@@ -47,7 +48,7 @@ func (s Status) judge(prefixes []netip.Prefix) (clauses []string, _ error) {
 		return nil, fmt.Errorf("the certificate of this gateway expired at %s", end.Local().Format("2006-01-02 15:04 MST"))
 	}
 	failing, tolerated := s.serversDown()
-	faults := append(s.forwardingFaults(), failing...)
+	faults := slices.Concat(s.forwardingFaults(), failing, s.membersDown(), s.renewalOverdue())
 	if len(prefixes) > 0 {
 		carries, err := s.checkActive(prefixes)
 		// The other sites still send these prefixes here, so the LAN's virtual IP address must stay here too. Faults are
@@ -90,6 +91,37 @@ func (s Status) checkActive(prefixes []netip.Prefix) (clause string, _ error) {
 func (s Status) isCutOffFromStandby() bool {
 	isStandby := func(p core.PeerStatus) bool { return s.isOfOwnSite(p) && isExpected(p) }
 	return slices.ContainsFunc(s.Peers, isStandby) && !slices.ContainsFunc(s.Peers, AnswersProbes)
+}
+
+// maxNamed bounds the gateways that one cause names.
+const maxNamed = 8
+
+// membersDown names the gateways of this organisation that should be up and are not. The operator cannot remove the gateways
+// of other organisations, so those count only for withoutTunnels.
+func (s Status) membersDown() (causes []string) {
+	var down []string
+	for _, p := range s.Peers {
+		if isExpected(p) && !isUp(p) && p.Organisation == s.Self.Organisation {
+			down = append(down, p.Gateway)
+		}
+	}
+	if len(down) == 0 || s.withoutTunnels() != "" { // That cause says more.
+		return nil
+	}
+	return []string{"no tunnel works to " + textfmt.List(down, maxNamed)}
+}
+
+// renewalPatience is how long a renewal may be overdue. A certificate with the default lifetime then has a year left.
+const renewalPatience = 15 * 24 * time.Hour
+
+// renewalOverdue returns a cause if the certificate of this gateway should have been renewed long ago.
+func (s Status) renewalOverdue() (causes []string) {
+	due := s.Self.RenewalDue
+	if due.IsZero() || s.Time.Sub(due) < renewalPatience {
+		return nil
+	}
+	return []string{fmt.Sprintf("no issuer has renewed the certificate of this gateway since %s, and it expires on %s",
+		due.Local().Format(time.DateOnly), s.Self.NotAfter.Local().Format(time.DateOnly))}
 }
 
 // serversDown describes the OpenVPN servers that are down. Only a server that reads a server.conf fails the check.
@@ -207,7 +239,6 @@ func (s Status) withoutTunnels() string {
 
 // unknowns returns the open questions about this gateway's health, which do not fail the check.
 func (s Status) unknowns() (unknown []string) {
-	const maxNamed = 8
 	var untested, blocked []string
 	for _, p := range s.Peers {
 		if isUp(p) && p.TxBytes > 0 && p.RxBytes == 0 {

@@ -39,18 +39,19 @@ const (
 // The product's documented limits. They are repeated here on purpose.
 const (
 	day = 24 * time.Hour
-	// fresh is what remains at least of a certificate of 30 days that is renewed at half its lifetime.
-	fresh = 14 * day
+	// renewedAfter is the least time between two renewals, and fresh is what remains at least of a certificate that is renewed.
+	renewedAfter = 14 * day
+	fresh        = lifetime - 16*day
 	// grace is how long after its certificate has expired a member renews by itself.
 	grace = 365 * day
 	// future is the time left on a certificate that begins so late that all others look expired to its holder.
-	future = 58 * day
+	future = 2*lifetime - 2*day
 	// retention is how long after a member's last certificate, or its removal, nothing of it is stored.
-	retention = 450 * day
+	retention = lifetime + 420*day
 	// revocationLasts is how long gateways keep a revocation. After that only the issuers' ledgers have the removal.
-	revocationLasts = 395 * day
+	revocationLasts = lifetime + 365*day
 	// lifetime is how long a certificate lasts.
-	lifetime = 30 * day
+	lifetime = 396 * day
 	// writeRetry is how soon a failed write is repeated: after 5 s, and a short delay that merges writes.
 	writeRetry = 5100 * time.Millisecond
 	// ephemeralGone is how long after it has stopped an ephemeral member has disappeared.

@@ -172,7 +172,7 @@ func (o *Oracle) follow(now time.Time, m *member) {
 		}
 	}
 	m.learn(m.ran)
-	m.interrupted = m.interrupted || !m.seen.IsZero() && now.Sub(m.seen) > fresh || !v.clockRight()
+	m.interrupted = m.interrupted || !m.seen.IsZero() && now.Sub(m.seen) > renewedAfter || !v.clockRight()
 	m.issuer, m.latestClock = v.Issuer, later(m.latestClock, now.Add(v.Clock))
 	m.seen, m.issued, m.latestExpiry = now, m.issued || v.Issuer, later(m.latestExpiry, v.NotAfter)
 	if i := slices.Index(m.ids, v.ID); i < 0 {
@@ -309,7 +309,7 @@ func (o *Oracle) Converged(now time.Time) {
 		for _, peer := range running {
 			if peer.view.Part == m.view.Part && talk(m, peer) {
 				m.met[peer] = now
-			} else if m.issuer && peer.issuer && !m.met[peer].IsZero() && now.Sub(m.met[peer]) > fresh {
+			} else if m.issuer && peer.issuer && !m.met[peer].IsZero() && now.Sub(m.met[peer]) > renewedAfter {
 				m.interrupted = true
 			}
 		}

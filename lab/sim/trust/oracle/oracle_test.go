@@ -19,7 +19,7 @@ func prefix(n int) netip.Prefix {
 }
 
 func (m *mesh) identity(name string, n int) Identity {
-	return Identity{ID: name, Name: name, Site: name, Prefixes: []netip.Prefix{prefix(n)}, NotAfter: m.now.Add(30 * day)}
+	return Identity{ID: name, Name: name, Site: name, Prefixes: []netip.Prefix{prefix(n)}, NotAfter: m.now.Add(lifetime)}
 }
 
 func (m *mesh) ticket(number int, name string, n int) {
@@ -87,13 +87,13 @@ func (m *mesh) recoverWithoutRemoval(stolen bool) {
 	m.views[0].Issuer, m.views[1].Issuer = false, true
 }
 
-// setBackClock has b meet a after a removal that is d old, and then accept c by a clock that is 40 days behind.
+// setBackClock has b meet a after a removal that is d old, and then accept c by a clock that is far behind.
 func (m *mesh) setBackClock(d time.Duration) {
 	m.removeC(0)
 	m.views[1].Peers["c"], m.now = "", m.now.Add(d)
-	m.views[0].NotAfter, m.views[1].NotAfter = m.now.Add(30*day), m.now.Add(30*day)
+	m.views[0].NotAfter, m.views[1].NotAfter = m.now.Add(lifetime), m.now.Add(lifetime)
 	m.converge()
-	m.views[1].Clock, m.views[1].Peers["c"] = -40*day, up
+	m.views[1].Clock, m.views[1].Peers["c"] = -lifetime-10*day, up
 }
 
 func TestOracleFindsEachViolationAndExcusesOnlyWhatNoGatewayCouldKnow(t *testing.T) {
@@ -130,14 +130,14 @@ func TestOracleFindsEachViolationAndExcusesOnlyWhatNoGatewayCouldKnow(t *testing
 		{"a gateway that missed a removal gets the certificate that followed a recovery from theft", func(m *mesh) {
 			m.Recovered(m.now, 0, Recovery{Kept: []string{"a", "b", "c"}}, nil, true)
 			m.views[1].Part, m.views[1].Peers["c"] = 1, revoked // its certificate of the stolen CA
-			m.views[2].NotAfter = m.now.Add(31 * day)
+			m.views[2].NotAfter = m.now.Add(lifetime + day)
 			m.Observe(m.now, m.views)
 			m.removeC(0)
 			m.Observe(m.now, m.views)
 			m.views[1].Peers["c"] = "known"
 		}, ""},
 		{"a clock that is set back undoes a revocation", func(m *mesh) { m.setBackClock(0) }, Removal},
-		{"a clock is set back at a gateway that never had the revocation", func(m *mesh) { m.setBackClock(35 * day) }, ""},
+		{"a clock is set back at a gateway that never had the revocation", func(m *mesh) { m.setBackClock(lifetime + 5*day) }, ""},
 		{"only a lost disk knew of a removal", func(m *mesh) {
 			b := m.Backup(0)
 			m.removeC()
@@ -171,7 +171,7 @@ func TestOracleFindsEachViolationAndExcusesOnlyWhatNoGatewayCouldKnow(t *testing
 		{"no certificate is renewed", func(m *mesh) { m.now = m.now.Add(17 * day) }, Renewal},
 		{"no issuer runs", func(m *mesh) { m.now, m.views = m.now.Add(17*day), m.views[1:]; m.Stopped(m.now, 0) }, ""},
 		{"a member does not start", func(m *mesh) { m.StartFailed(m.now.Add(300*day), View{Machine: 1}, errors.New("expired")) }, Renewal},
-		{"a member was away for two years", func(m *mesh) { m.StartFailed(m.now.Add(730*day), View{Machine: 1}, errors.New("expired")) }, ""},
+		{"a member was away for three years", func(m *mesh) { m.StartFailed(m.now.Add(1095*day), View{Machine: 1}, errors.New("expired")) }, ""},
 		{"the state has grown", func(m *mesh) { m.views[0].Files = map[string][]byte{"ledger": make([]byte, 1<<16)} }, Bounded},
 	} {
 		m := newMesh()

@@ -52,7 +52,7 @@ func (i *Issuer) limitsLocked(now time.Time) []Limit {
 		},
 		{
 			"members_and_revocations", revocations, trust.RevocationQuota * 3 / 4,
-			"members, open tickets and revocations", "remove unused gateways, whose revocations expire after 31 days; " + ephemeral,
+			"members, open tickets and revocations", "remove unused gateways, whose revocations expire after 13 months; " + ephemeral,
 		},
 		{"ledger_entries", l.size(), maxRows * 3 / 4, "ledger entries", ephemeral},
 	}
@@ -82,7 +82,7 @@ func (i *Issuer) Warnings(now time.Time) (out []string) {
 			out = append(out, fmt.Sprintf("%d %s, and tickets are refused at %d: %s", l.Used, l.what, l.Max, l.fix))
 		}
 	}
-	if end := i.delegation.NotAfter; end.Sub(now) < 3*CertificateLifetime {
+	if end := i.delegation.NotAfter; end.Sub(now) < 3*month {
 		out = append(out, fmt.Sprintf("the issuing key of this gateway expires on %s: rotate the authority",
 			end.UTC().Format(time.DateOnly)))
 	}
@@ -95,7 +95,7 @@ func (i *Issuer) Warnings(now time.Time) (out []string) {
 	var lost []string
 	for _, m := range i.ledger.members.rows {
 		isIssuer := m.live() && m.Issued == i.ledger.term
-		if isIssuer && !m.Until.IsZero() && now.Sub(m.Until) > CertificateLifetime {
+		if isIssuer && !m.Until.IsZero() && now.Sub(m.Until) > month {
 			lost = append(lost, m.Gateway)
 		}
 	}

@@ -125,10 +125,10 @@ func (i *Issuer) checkRenewalLocked(chain trust.Chain, identity trust.IdentityKe
 		return fmt.Errorf("the certificate of %s expired more than a year ago; join with a new ticket", c.Gateway)
 	}
 	// As a rule, only the holder of a name can renew. A machine that is being replaced can also renew, until its successor runs.
-	// That machine must wait for a third of its certificate's lifetime, because early renewals would use up the successor's
+	// That machine must wait for two thirds of the time to its renewal, because early renewals would use up the successor's
 	// lead in generations. The renewed certificate must also stay below the successor's generation.
 	holder := l.members.rows[l.holders()[m.Gateway]]
-	aged := now.Sub(c.NotBefore) >= c.NotAfter.Sub(c.NotBefore)/3
+	aged := now.Sub(c.NotBefore) >= c.RenewalDue().Sub(c.NotBefore)*2/3
 	successorWaits := holder != nil && !holder.Ran
 	renewsUntilSuccessorRuns := successorWaits && aged && holder.Generation > max(m.Generation, c.Generation)+1
 	lostName := holder != m && !renewsUntilSuccessorRuns
@@ -176,8 +176,8 @@ func (i *Issuer) signLocked(req certifyRequest, generation uint64, now time.Time
 	if req.ephemeral {
 		lifetime = EphemeralLifetime
 	}
-	// The backdating is proportional to the lifetime: Backdate for a certificate with CertificateLifetime.
-	begin := state.Latest(now.Add(-lifetime/(CertificateLifetime/Backdate)), i.delegation.NotBefore)
+	backdate := min(Backdate, lifetime/(month/Backdate)) // less for a lifetime below a month
+	begin := state.Latest(now.Add(-backdate), i.delegation.NotBefore)
 	c := trust.Certificate{
 		Gateway:    req.gateway,
 		Site:       req.site,

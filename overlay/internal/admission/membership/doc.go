@@ -16,8 +16,8 @@
 // The certificate of this gateway is in one of five states (Service.renewIfDue). A renewal makes the certificate fresh.
 //
 //	STATE     CONDITION                                             THE GATEWAY
-//	fresh     less than half of the lifetime is over                does not renew, unless its grants change
-//	due       half of the lifetime is over                          renews, with a pause after the last renewal
+//	fresh     Certificate.RenewalDue lies ahead                     does not renew, unless its grants change
+//	due       Certificate.RenewalDue has passed                     renews, with a pause after the last renewal
 //	outdated  the root CA was replaced, or the issuing key revoked  renews without that pause
 //	expired   the lifetime is over                                  has no peers, and asks through any gateway (expired.go)
 //	removed   a revocation covers the gateway                       gets no further certificate

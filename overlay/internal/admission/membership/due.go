@@ -9,15 +9,12 @@ import (
 // a probe and the renewal request take about five round trips.
 const firstRenewalTimeout = 5 * time.Second
 
-// pastHalfLife reports whether half of the lifetime of this gateway's certificate is over.
-func (s *Service) pastHalfLife() bool {
-	c := s.self.Certificate()
-	return !s.self.Now().Before(c.NotBefore.Add(c.NotAfter.Sub(c.NotBefore) / 2))
-}
+// renewalDue reports whether this gateway's certificate is old enough to be renewed.
+func (s *Service) renewalDue() bool { return !s.self.Now().Before(s.self.Certificate().RenewalDue()) }
 
 // needsIssuer reports whether this gateway should have another gateway renew its certificate now. An issuer waits for
 // Upkeep: after a restore from a backup, it should hear from its peers before it signs.
-func (s *Service) needsIssuer() bool { return s.Issuer() == nil && s.pastHalfLife() }
+func (s *Service) needsIssuer() bool { return s.Issuer() == nil && s.renewalDue() }
 
 // RunRenewal renews a certificate that is due as soon as an issuer answers, until ctx ends. A gateway that runs for
 // less than loop.Upkeep has no other renewal.

@@ -12,6 +12,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
@@ -48,7 +49,7 @@ func (s *Service) AcceptRenewalReply(raw []byte) error {
 		s.warnUnrenewed(nil)
 	} else if s.self.Expired() {
 		s.refusal = err
-		s.warnUnrenewed(err)
+		s.warnUnrenewed(s.errExpired())
 	}
 	return err
 }
@@ -80,6 +81,10 @@ func (s *Service) acceptReply(raw []byte) error {
 
 // errExpired returns why an expired certificate is not renewed yet. The caller holds renewMu.
 func (s *Service) errExpired() error {
+	if c := s.self.Certificate(); s.Issuer() == nil && s.self.Now().After(c.NotAfter.Add(state.RenewalGrace)) {
+		return fmt.Errorf("no issuer renews it after more than a year; fix: set the clock if it is wrong; else get a new ticket on an issuer "+
+			"(meshd replace %s), move the state directory away, and run meshd join or start the Go program with that ticket", c.Gateway)
+	}
 	if s.refusal != nil {
 		return s.refusal
 	}

@@ -22,7 +22,7 @@ const renewPause = 12 * time.Hour
 // renewIfDue replaces this gateway's certificate if one of two conditions holds:
 //
 //   - The renewal is urgent: the certificate is unusable, or has no sequence numbers left for new records.
-//   - The renewal is due: half of the lifetime is over, and the last renewal is at least renewPause ago. For a
+//   - The renewal is due: Certificate.RenewalDue has passed, and the last renewal is at least renewPause ago. For a
 //     short-lived certificate, that pause is a quarter of the lifetime.
 func (s *Service) renewIfDue(ctx context.Context) {
 	s.renewMu.Lock()
@@ -34,7 +34,7 @@ func (s *Service) renewIfDue(ctx context.Context) {
 	// For an ephemeral certificate, the time since the last renewal counts too. If the clock here were some minutes behind,
 	// the short-lived certificate would otherwise expire unrenewed.
 	heldForHalfLife := func() bool { return c.Ephemeral && time.Since(s.lastRenewal) >= lifetime/2 }
-	old := s.pastHalfLife() || heldForHalfLife()
+	old := s.renewalDue() || heldForHalfLife()
 	due := old && time.Since(s.lastRenewal) >= min(renewPause, lifetime/4)
 	if !urgent && !due {
 		s.report.Warn(check.Renew, "") // the certificate may have been renewed for another reason

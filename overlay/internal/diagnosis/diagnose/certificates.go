@@ -34,7 +34,7 @@ func (s *Service) certificates(context.Context, []*record.Record) (out Diagnosis
 			continue
 		}
 		lifetime := c.NotAfter.Sub(c.NotBefore)
-		// A gateway renews its certificate at half of the lifetime, and checks once per loop.Upkeep whether that is due.
+		// A gateway renews its certificate by half of the lifetime, and checks once per loop.Upkeep whether that is due.
 		overdue := now.Sub(c.NotBefore.Add(lifetime / 2))
 		grace := max(lifetime/4, 5*loop.Upkeep)
 		if expired := now.After(c.NotAfter); expired || overdue < grace {

@@ -154,6 +154,14 @@ func (c *Certificate) AcceptedUntil() time.Time {
 	return c.NotAfter.Add(Tolerance)
 }
 
+// renewalAge is the longest time from NotBefore to the renewal. With a day of backdating, a gateway renews twice a month.
+const renewalAge = 31 * 24 * time.Hour / 2
+
+// RenewalDue returns when the holder asks for the next certificate: at half of the lifetime, or at renewalAge if that is sooner.
+func (c *Certificate) RenewalDue() time.Time {
+	return c.NotBefore.Add(min(c.NotAfter.Sub(c.NotBefore)/2, renewalAge))
+}
+
 // terms encodes the fields of the delegation, without endorsements or a signature.
 func (d Delegation) terms() *wire.Writer {
 	var w wire.Writer

@@ -71,8 +71,9 @@ func (s PolicyStamp) Time() time.Time { return time.Unix(int64(binary.BigEndian.
 // SameText reports whether two policies have the same rules.
 func (s PolicyStamp) SameText(other PolicyStamp) bool { return bytes.Equal(s[12:], other[12:]) }
 
-// epochOverlap is the time from a recovery to the OverlapUntil of the epoch that the recovery begins (docs/dev/protocol.md).
-const epochOverlap = 31 * 24 * time.Hour
+// EpochOverlap is the time from a recovery to the OverlapUntil of the epoch that the recovery begins (docs/dev/protocol.md).
+// A gateway that is off for longer renews its certificate as an expired one.
+const EpochOverlap = 31 * 24 * time.Hour
 
 // MissedPolicy reports whether a recovery has kept an outdated policy. A policy of a later epoch always wins, so an issuer
 // that recovers the root CA without the latest policy would undo that policy. The policy missed counts as such a loss
@@ -82,11 +83,11 @@ func (root *Root) MissedPolicy(missed, kept PolicyStamp) bool {
 	if overlapEnd.IsZero() { // the epoch is the newest, or is not known
 		return false
 	}
-	recoveryTime := overlapEnd.Add(-epochOverlap)
+	recoveryTime := overlapEnd.Add(-EpochOverlap)
 	return missed.Time().After(kept.Time()) && !missed.Time().After(recoveryTime)
 }
 
-// Honoured reports whether the root CA of an epoch is the current one, or was replaced less than epochOverlap ago.
+// Honoured reports whether the root CA of an epoch is the current one, or was replaced less than EpochOverlap ago.
 func (root *Root) Honoured(epoch uint32, now time.Time) bool {
 	_, until, ok := root.authority(epoch)
 	return ok && (until.IsZero() || now.Before(until))

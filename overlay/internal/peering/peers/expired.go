@@ -11,21 +11,19 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 )
 
-// A member that is switched off for long cannot renew its certificate in time. It may still renew the expired certificate
-// within state.RenewalGrace. The Registry therefore moves the last record of such a member from the book to the list of
-// Expired, and keeps the record there until the member is back or the grace period is over.
+// A gateway is a member until it is removed, also if it is cut off for so long that its certificate expires. The Registry
+// therefore moves the last record of such a member from the book to the list of Expired, and keeps the record there until
+// the member is back, replaced or revoked. No time limit applies, because this gateway's own clock may be years ahead.
 
 // MaxExpired bounds the records of Expired to the number of gateways that one delegation may have running. The records
 // that expired last are kept.
 const MaxExpired = 2048
 
-// Expired returns the last records of the members whose certificates have expired and can still be renewed, sorted
-// by ByName. The records give no access. They only provide endpoints for introductions, and tell a recovery which members
-// to keep.
+// Expired returns the last records of the members whose certificates have expired, sorted by ByName. The records give no access.
 func (g *Registry) Expired() []*record.Record { return g.updateExpired(nil) }
 
 // updateExpired adds more records to the list of Expired, and returns the list. It drops the members that were renewed,
-// replaced or revoked, and the members that can no longer be renewed.
+// replaced or revoked.
 func (g *Registry) updateExpired(more []*record.Record) []*record.Record {
 	g.expiredMu.Lock()
 	defer g.expiredMu.Unlock()
@@ -35,7 +33,6 @@ func (g *Registry) updateExpired(more []*record.Record) []*record.Record {
 	type name struct{ organisation, gateway string }
 	nameOf := func(r *record.Record) name { return name{r.Chain.Delegation.Organisation, r.Chain.Certificate.Gateway} }
 	taken := make(map[name]bool) // the names that a current member or a later expired record has
-	now := g.self.Now()
 	// A revoked member does not hold its name, unless that member is this gateway.
 	for _, r := range g.book.All() {
 		taken[nameOf(r)] = r.ID == g.self.ID || !g.revocations.Revoked(r.Chain)
@@ -48,12 +45,11 @@ func (g *Registry) updateExpired(more []*record.Record) []*record.Record {
 	g.expired = nil
 	for _, r := range all {
 		c := r.Chain.Certificate
-		graceOver := !now.Before(c.NotAfter.Add(state.RenewalGrace))
 		switch {
-		case taken[nameOf(r)] || r.Left || c.Ephemeral || g.revocations.Revoked(r.Chain) || graceOver: // The record is dropped.
+		case taken[nameOf(r)] || r.Left || c.Ephemeral || g.revocations.Revoked(r.Chain): // The record is dropped.
 		case len(g.expired) == MaxExpired:
 			g.report.Count("record.expired-evicted")
-			g.report.Log.Warn("too many expired members, so a recovery would not keep the oldest", "peer", c.Gateway, "site", c.Site)
+			g.report.Log.Warn("too many expired members, so the oldest is forgotten", "peer", c.Gateway, "site", c.Site)
 		default:
 			g.expired = append(g.expired, r)
 			taken[nameOf(r)] = true

@@ -33,7 +33,7 @@ const (
 	fileHistory = "history"
 	// seenInterval is how often Member.Seen is updated, and so how often an idle gateway writes the history.
 	seenInterval = 24 * time.Hour
-	// historyKept is how long a former member stays in the history: at least as long as its revocation is replicated.
+	// historyKept is how long a former member stays in the history.
 	historyKept = 31*24*time.Hour + seenInterval
 	// MaxHistory bounds the history to the number of gateways that eight full organisations can have running.
 	MaxHistory = 8 * MaxExpired
@@ -175,12 +175,19 @@ func (g *Registry) remember(r *record.Record, audit bool) {
 	}
 }
 
+// LongGone reports whether a record is that of a former member, and so old that only the protocol needs it. Such a record
+// stays until its certificate expires. It has no date, but a member renews twice a month.
+func (g *Registry) LongGone(r *record.Record) bool {
+	departed := r.Left || g.revocations.Revoked(r.Chain)
+	return departed && g.self.Now().Sub(r.Chain.Certificate.NotBefore) > historyKept
+}
+
 // rememberDeparted keeps the prefixes of a former member that this gateway has never known as a member. A gateway that
 // joins later thus has unreachable routes for those prefixes too. The grants of a revoked or replaced issuing key do
 // not count, because that key may be stolen.
 func (g *Registry) rememberDeparted(r *record.Record) {
 	d := r.Chain.Delegation
-	if g.revocations.KeyRevoked(d) || d.Epoch != g.self.Root.Epoch() {
+	if g.LongGone(r) || g.revocations.KeyRevoked(d) || d.Epoch != g.self.Root.Epoch() {
 		return
 	}
 	m := memberOf(r, g.self.Now())

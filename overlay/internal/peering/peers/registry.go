@@ -347,6 +347,10 @@ func (g *Registry) Expire() (unsaved bool) {
 			g.remember(r, false)
 		}
 	}
+	expired := g.Expired()
+	for _, r := range expired {
+		g.remember(r, false)
+	}
 	g.rollbacks.expire(g.book)
-	return g.history.expire(now) || int64(len(g.Expired())) < g.expiredSaved.Load()
+	return g.history.expire(now) || int64(len(expired)) < g.expiredSaved.Load()
 }

@@ -12,6 +12,7 @@ import (
 // Registry is the part of peers.Registry that this package uses.
 type Registry interface {
 	peers.Reader
+	Expired() []*record.Record
 	History() []peers.Member
 	IsIssuer(r *record.Record) bool
 	Large() bool

@@ -86,11 +86,10 @@ func (s *Identity) SaveTime() error {
 }
 
 // checkExpiry verifies the certificate at the start. A gateway may start with an expired certificate, so that it can ask for
-// a renewal; checkExpiry then notes that certificate in s.clock.expired. It refuses the start in three cases:
+// a renewal; checkExpiry then notes that certificate in s.clock.expired. It refuses the start in two cases:
 //
 //   - The certificate is valid only because the clock was set back behind the stored time.
 //   - The certificate of an ephemeral member has expired.
-//   - The certificate expired more than RenewalGrace ago, and this gateway is no issuer.
 func (s *Identity) checkExpiry(chain trust.Chain, now time.Time) error {
 	c := chain.Certificate
 	// The true time is at least the latest of the wall clock, the stored time and the start of the certificate.
@@ -109,21 +108,9 @@ func (s *Identity) checkExpiry(chain trust.Chain, now time.Time) error {
 			err, now.UTC().Format(time.DateTime), s.clock.stored.UTC().Format(time.DateTime), fileTime)
 	case c.Ephemeral: // such a member must join again
 		return err
-	case !s.clock.issuer && latest.After(c.NotAfter.Add(RenewalGrace)):
-		return fmt.Errorf("%w, and is not renewed after more than a year; fix: if it is not %s now, set the clock; else get a new ticket on an issuer"+
-			" (meshd ticket --site %s --gateway %s%s), move this state directory away, and run meshd join or start the Go program with that ticket",
-			err, latest.UTC().Format(time.DateOnly), c.Site, c.Gateway, prefixFlags(c))
 	}
 	s.clock.expired = c
 	return nil
-}
-
-// prefixFlags returns the flags of "meshd ticket" that grant the prefixes of a certificate.
-func prefixFlags(c *trust.Certificate) (flags string) {
-	for _, p := range c.Prefixes() {
-		flags += " --prefix " + p.String()
-	}
-	return flags
 }
 
 // Latest returns the later of two times.

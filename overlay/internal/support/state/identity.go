@@ -148,8 +148,11 @@ func (s *Identity) verify(chain trust.Chain, now time.Time) error {
 	return nil
 }
 
-// Adopt verifies a renewed certificate, stores it, and then makes it the current certificate. The new certificate must have
-// a higher generation, and the same gateway name, site and organisation.
+// Adopt verifies a renewed certificate, and makes it the current certificate. The new certificate must have a higher
+// generation, and the same gateway name, site and organisation.
+//
+// A full disk must not end the membership, so a failed write is no error, and is retried as by SaveOrRetry. If the gateway
+// restarts meanwhile, its peers return the certificate with its last record.
 func (s *Identity) Adopt(delegation, certificate []byte) error {
 	chain, err := trust.DecodeChain(delegation, certificate)
 	if err != nil {
@@ -185,18 +188,14 @@ func (s *Identity) Adopt(delegation, certificate []byte) error {
 	if err != nil {
 		return err
 	}
-	// Store the certificate, together with its delegation if that is new.
-	switch {
-	case slices.Equal(old.Delegation.Raw(), delegation):
-		err = s.saveSignedLocked(File{FileCertificate, certificate})
-	case chain.Delegation.Epoch < old.Delegation.Epoch || !chain.Delegation.SameOrganisation(old.Delegation):
-		err = errors.New("renewed certificate is from a replaced root CA, or from another organisation")
-	default:
-		err = s.saveSignedLocked(File{FileDelegation, delegation}, File{FileCertificate, certificate})
+	files := []File{{FileCertificate, certificate}}
+	if !slices.Equal(old.Delegation.Raw(), delegation) {
+		if chain.Delegation.Epoch < old.Delegation.Epoch || !chain.Delegation.SameOrganisation(old.Delegation) {
+			return errors.New("renewed certificate is from a replaced root CA, or from another organisation")
+		}
+		files = slices.Insert(files, 0, File{FileDelegation, delegation})
 	}
-	if err != nil {
-		return err
-	}
+	_ = s.saveOrRetryLocked(files...) // The status warns until the files are written.
 	s.adopted.Store(adopted)
 	s.chain.Store(&chain)
 	return nil
@@ -234,6 +233,10 @@ func (s *Identity) saveSignedLocked(files ...File) error {
 func (s *Identity) SaveOrRetry(files ...File) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	return s.saveOrRetryLocked(files...)
+}
+
+func (s *Identity) saveOrRetryLocked(files ...File) error {
 	s.journal.enqueue(files...)
 	err := s.saveSignedLocked()
 	if err != nil {

@@ -1,0 +1,84 @@
+package core_test
+
+import (
+	"bytes"
+	"testing"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/core"
+)
+
+func TestSiteIsAMemberUntilItIsRemoved(t *testing.T) {
+	t.Parallel()
+	withSecret(t, func(t *testing.T, w *world, _ core.Secret) {
+		for _, off := range []time.Duration{400 * day, 1500 * day} {
+			w.sleepUntil(time.Now().Add(off))
+			w.start(0)
+			time.Sleep(3 * time.Minute) // virtual: the expired records are swept
+			if got := peerStatus(w.meshes[0], "gw-site3").State; got != core.PeerExpired {
+				t.Fatalf("after %v the site is %q, want it listed as expired", off, got)
+			}
+		}
+		_, err := w.issuer(0).Remove("site3")
+		w.must(err)
+		w.until(time.Minute, "the site is no longer listed", func() bool { return peerStatus(w.meshes[0], "gw-site3").State == "" })
+	})
+}
+
+func TestRemovedSiteIsListedForAMonth(t *testing.T) {
+	t.Parallel()
+	withSecret(t, func(t *testing.T, w *world, _ core.Secret) {
+		_, err := w.issuer(0).Remove("site3")
+		w.must(err)
+		w.until(time.Minute, "it is revoked", func() bool { return peerStatus(w.meshes[0], "gw-site3").State == core.PeerRevoked })
+		w.sleepUntil(time.Now().Add(33 * day))
+		w.start(0)
+		if got := peerStatus(w.meshes[0], "gw-site3").State; got != "" {
+			t.Errorf("it is still listed as %q", got)
+		}
+	})
+}
+
+func TestGatewayWhoseClockIsYearsAheadListsItsPeers(t *testing.T) {
+	t.Parallel()
+	withSecret(t, func(t *testing.T, w *world, _ core.Secret) {
+		w.lose(1)
+		w.startAhead(1, 5*365*day)
+		w.warns(1, "set the clock", "meshd replace gw-site1")
+		if got := peerStatus(w.meshes[1], "gw-site2").State; got != core.PeerExpired {
+			t.Errorf("its peer is %q, want it listed as expired", got)
+		}
+	})
+}
+
+func TestTrafficGoesOnForAYearWithoutAnIssuer(t *testing.T) {
+	t.Parallel()
+	withSecret(t, func(t *testing.T, w *world, _ core.Secret) {
+		if due := time.Until(w.meshes[1].Self().RenewalDue); due < 14*day || due > 15*day {
+			t.Errorf("the renewal is due in %v, want 14 to 15 days", due)
+		}
+		w.sleepUntil(time.Now().Add((30 + 365) * day))
+		w.startAll(1, 2, 3)
+		w.routesTo("10.3.0.0/16", "gw-site3", 1, 2)
+	})
+}
+
+func TestGatewayUsesACertificateThatItCannotStore(t *testing.T) {
+	t.Parallel()
+	withSecret(t, func(t *testing.T, w *world, _ core.Secret) {
+		w.sleepUntil(time.Now().Add(400 * day))
+		before := mustLoad(t, w.stores[1], "certificate")
+		disk := &fullDisk{MemStore: w.stores[1]}
+		disk.full.Store(true)
+		cfg := w.config(1)
+		cfg.Store = disk
+		var err error
+		w.meshes[1], err = core.Open(t.Context(), cfg)
+		w.must(err)
+		w.start(0)
+		w.routesTo("10.1.0.0/16", "gw-site1", 0)
+		w.warns(1, "no space left")
+		disk.full.Store(false)
+		w.until(time.Minute, "the certificate is stored", func() bool { return !bytes.Equal(before, mustLoad(t, w.stores[1], "certificate")) })
+	})
+}
