@@ -11,6 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 	"github.com/planetmesh/planetmesh/overlay/core"
 	"github.com/planetmesh/planetmesh/overlay/overlaytest"
@@ -185,5 +186,38 @@ func TestDiskWithRoomAgainIsWrittenTo(t *testing.T) {
 		if bytes.Equal(before, mustLoad(t, w.stores[1], "records")) {
 			t.Error("the new gateway is not on disk")
 		}
+	})
+}
+
+func TestCloneTakesNothingWhileTheOriginalAnswers(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		w := newClone(t)
+		defer w.stop()
+		atOriginal := func() bool {
+			return !slices.ContainsFunc([]int{0, 2}, func(i int) bool {
+				p := peerStatus(w.meshes[i], "gw-site1")
+				return p.State != core.PeerUp || p.Path.Addr() != underlay(1) || p.Sequence != w.meshes[1].Self().Sequence
+			})
+		}
+		isDuplicate := func(f core.Finding) bool { return f.Check == check.DuplicateIdentity }
+		fails := func(i int) bool { return slices.ContainsFunc(w.meshes[i].Status().Findings, isDuplicate) }
+		events := w.meshes[0].Watch(t.Context())
+		time.Sleep(20 * time.Second) // virtual
+		for second := 0; second < 300; second += 5 {
+			if !atOriginal() || !fails(1) || !fails(3) || fails(0) {
+				t.Fatalf("after %d s, the original fails: %t, the clone: %t\n%s", second, fails(1), fails(3), picture(w.meshes[0]))
+			}
+			time.Sleep(5 * time.Second) // virtual
+		}
+		for len(events) > 0 {
+			if e := <-events; e.Kind != core.EventRefused {
+				t.Errorf("the clone has caused %+v", e)
+			}
+		}
+		w.lose(1)
+		w.until(time.Minute, "the clone takes over", func() bool { return peerStatus(w.meshes[0], "gw-site1").Path.Addr() == underlay(3) })
+		w.start(1)
+		w.until(30*time.Second, "the original has its paths back", atOriginal)
 	})
 }

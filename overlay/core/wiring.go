@@ -302,16 +302,7 @@ func (e events) bootSeen(id GatewayID, boot trust.BootID) {
 }
 
 // peerStopped handles the shutdown notice of a peer.
-//
-// If two machines have the peer's identity, the session and the preshared key may belong to the machine that has stopped.
-// The boot ID of the other machine would not show that loss, so peerStopped treats the notice as a restart.
-func (e events) peerStopped(id GatewayID) {
-	e.m.peers.Stopped(id)
-	p, _ := e.m.prober.Path(id)
-	if r, known := e.m.registry.Get(id); known && p.Duplicate {
-		e.PeerRestarted(id, r.WireGuard)
-	}
-}
+func (e events) peerStopped(id GatewayID) { e.m.peers.Stopped(id) }
 
 func (e events) observed(id GatewayID, reflexive netip.AddrPort) { e.m.peers.Observed(id, reflexive) }
 func (e events) untranslated(a netip.AddrPort) bool              { return e.m.discovery.Untranslated(a) }

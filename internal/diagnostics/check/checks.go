@@ -647,10 +647,17 @@ var (
 	})
 	DuplicateIdentity = declare(certificateSubject, Check{
 		name:  "duplicate-identity",
-		cause: "Two machines use the keys of one gateway, as after a virtual machine was cloned.",
+		cause: "Two machines use the keys of this gateway, as after a virtual machine was cloned.",
 		fix:   "Stop the copy, or let the copy join with a new ticket.",
 		hint: "stop the copy; the warning ends within five minutes. If the copy is not yours: meshd remove --stolen on an issuer, " +
 			"and rejoin",
+		effect: Fails,
+	})
+	PeerDuplicate = declare(certificateSubject, Check{
+		name:  "peer-duplicate",
+		cause: "Two machines use the keys of a peer. The machine that had the paths keeps them while it answers.",
+		fix:   "Stop the copy, or let the copy join with a new ticket.",
+		hint:  "stop the copy. If the copy is not yours: meshd remove --stolen on an issuer, and rejoin",
 	})
 	Publish = declare(certificateSubject, Check{
 		name:  "publish",

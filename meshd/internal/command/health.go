@@ -23,7 +23,7 @@ func newHealth() *cobra.Command {
 		Long: `Health prints one line. It succeeds while this gateway is not drained, does not deny all new connections
 for lack of the current ACL, is not seen to forward nothing, drops no diverted packets, has its ACL installed, and has a
 working tunnel to another site if there is one, and to every gateway of its organisation that should be up.
-It fails once the renewal of its certificate is 15 days overdue.
+It fails once the renewal of its certificate is 15 days overdue, and while another machine has its keys.
 A gateway with exitNode also needs an exit that works. An OpenVPN server that reads a server.conf must be up;
 any other OpenVPN server that is down is only named.
 What the gateway cannot tell follows the word "unknown", and is no failure.

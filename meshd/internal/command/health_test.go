@@ -163,7 +163,7 @@ func healthCases() map[string]healthCase {
 		},
 	}
 	// The names are spelt out, so that a check cannot gain or lose its effect unnoticed.
-	alwaysFail := []check.Check{check.PolicyMissing, check.NotForwarding, check.LeakBlocked, check.FirewallPolicy}
+	alwaysFail := []check.Check{check.PolicyMissing, check.NotForwarding, check.LeakBlocked, check.FirewallPolicy, check.DuplicateIdentity}
 	failAsWarnings := []check.Check{check.LeakDropped, check.LANSilent, check.ExitSource}
 	var harmless []core.Finding
 	for _, name := range check.Catalogue().Names() {

@@ -119,13 +119,14 @@ func (m *Monitor) PathChanged(id trust.GatewayID, p path.Path, ok bool) {
 
 // updateWarnings sets or clears the warnings about a blocked path to a peer and about a duplicate identity.
 func (m *Monitor) updateWarnings(id trust.GatewayID, p path.Path) {
-	text, duplicate := "", "" // an empty text clears its warning
+	text, duplicate, peerDuplicate := "", "", "" // an empty text clears its warning
 	switch {
 	// Defect is the fault of the selected path. Avoided is the fault of a preferred path that the prober does not use.
 	// BlackHole says that the cause is the loss of large datagrams.
 	case !p.Alive: // these warnings are only for a peer that answers probes
 	case p.Duplicate:
-		duplicate = fmt.Sprintf("duplicate identity: two machines answer with the keys of gateway %s, so packets to it are lost; stop the copy", m.cfg.Registry.NameOf(id))
+		peerDuplicate = fmt.Sprintf("duplicate identity: two machines answer with the keys of gateway %s, and the second is ignored; "+
+			"stop the copy", m.cfg.Registry.NameOf(id))
 	case p.SeesDuplicate:
 		duplicate = fmt.Sprintf("duplicate identity: gateway %s gets answers from two machines with the keys of this gateway; stop the copy", m.cfg.Registry.NameOf(id))
 	case m.cfg.Revocations.Lost(): // this gateway opens no tunnel, and has a warning of its own for that
@@ -145,6 +146,7 @@ func (m *Monitor) updateWarnings(id trust.GatewayID, p path.Path) {
 	}
 	m.cfg.Report.Scope(id.Short()).Warn(check.BlockedPath, text)
 	m.cfg.Report.Scope(id.Short()).Warn(check.DuplicateIdentity, duplicate)
+	m.cfg.Report.Scope(id.Short()).Warn(check.PeerDuplicate, peerDuplicate)
 }
 
 // Run reads the counters of the device while peers are in use, until ctx ends.

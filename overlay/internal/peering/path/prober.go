@@ -301,6 +301,10 @@ func (p *Prober) Reply(from via.Path, id trust.GatewayID, challenge [16]byte, bo
 		return true
 	case plainProbe: // The rest of the function handles a plain probe.
 	}
+	if pe.ignoresReply(probe, boot, now) {
+		p.update(pe, now)
+		return false
+	}
 	if pe.learnBoot(boot, probe.sent) {
 		p.queueEvent(func() { callIfSet(p.cfg.OnBoot, id, boot) })
 	}

@@ -23,7 +23,7 @@ func TestPathFollowsANewStartAtOnce(t *testing.T) {
 		n.setDark("198.51.100.1", true)
 		b.restart(trust.BootID{2, 2})
 		a.knows(b, "198.51.100.2:50000")
-		pass(100 * time.Millisecond)
+		pass(rivalWait + 100*time.Millisecond)
 		if got := a.path(b); got.Via.Name() != b.addrs[1] || !got.Alive {
 			t.Errorf("path %+v, want %v", got, b.addrs[1])
 		}

@@ -67,7 +67,7 @@ func (w *watch) enabled() bool {
 	return wanted || w.busyWithBackup || w.revalidation.running || heldDown || duplicate
 }
 
-// duplicateSeen records that the previous boot ID of the peer has answered again, so two machines have the peer's
+// duplicateSeen records that two machines have answered with the peer's
 // identity. An operator will stop one machine, perhaps the machine at the end of the selected path.
 func (w *watch) duplicateSeen(now time.Time) { w.duplicateUntil = now.Add(duplicateFor) }
 

@@ -59,10 +59,11 @@ type Streams interface {
 	Introduce(ctx context.Context, to via.Path) (trust.GatewayID, error)
 }
 
-// Prober is the part of path.Prober that an Introducer reads.
+// Prober is the part of path.Prober that an Introducer uses.
 type Prober interface {
 	Path(trust.GatewayID) (path.Path, bool)
 	Interval(trust.GatewayID) time.Duration
+	HoldsIdentity(id trust.GatewayID, boot trust.BootID, from via.Path) bool
 	NeedsTLS() bool // no relay answers over UDP
 }
 

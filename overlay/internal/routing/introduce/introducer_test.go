@@ -28,17 +28,18 @@ type stub struct {
 	probed time.Time
 }
 
-func (s stub) LastProbed(trust.GatewayID) time.Time                { return s.probed }
-func (stub) ProxyError() error                                     { return nil }
-func (stub) HasTLS() bool                                          { return true }
-func (stub) ServeTLS(context.Context, net.Listener) error          { return nil }
-func (stub) LocalPort() uint16                                     { return 17946 }
-func (stub) ResetSources(func(netip.Addr) bool)                    {}
-func (stub) TLSPath(netip.AddrPort) via.Path                       { return via.Path{} }
-func (stub) NeedsTLS() bool                                        { return false }
-func (stub) Interval(trust.GatewayID) time.Duration                { return 25 * time.Second }
-func (stub) IntroductionAnswered(context.Context, trust.GatewayID) {}
-func (s stub) PeerStarted()                                        { s.calls.Add("started") }
+func (s stub) LastProbed(trust.GatewayID) time.Time                     { return s.probed }
+func (stub) ProxyError() error                                          { return nil }
+func (stub) HasTLS() bool                                               { return true }
+func (stub) ServeTLS(context.Context, net.Listener) error               { return nil }
+func (stub) LocalPort() uint16                                          { return 17946 }
+func (stub) ResetSources(func(netip.Addr) bool)                         {}
+func (stub) TLSPath(netip.AddrPort) via.Path                            { return via.Path{} }
+func (stub) NeedsTLS() bool                                             { return false }
+func (stub) HoldsIdentity(trust.GatewayID, trust.BootID, via.Path) bool { return true }
+func (stub) Interval(trust.GatewayID) time.Duration                     { return 25 * time.Second }
+func (stub) IntroductionAnswered(context.Context, trust.GatewayID)      {}
+func (s stub) PeerStarted()                                             { s.calls.Add("started") }
 
 func (stub) Path(trust.GatewayID) (path.Path, bool) {
 	return path.Path{Via: via.Direct(peerAddr), Alive: true}, true

@@ -31,6 +31,7 @@ func (i *Introducer) Message() []byte {
 //
 // The revocations and the CA epochs (generations of the root CA) are merged first, so that they apply to the record.
 // The record must then be valid, belong to the authenticated identity, and be neither revoked nor this gateway's own.
+// A second machine with the identity of a peer that answers is refused, so that its record and streams replace nothing.
 // While its own certificate is expired, this gateway refuses the introduction, and asks the caller for a renewal.
 func (i *Introducer) Verify(identity trust.IdentityKey, b []byte, from via.Path) (trust.GatewayID, error) {
 	report := i.cfg.Report
@@ -78,6 +79,11 @@ func (i *Introducer) Verify(identity trust.IdentityKey, b []byte, from via.Path)
 		default: // RunRenewal has enough gateways to ask.
 		}
 		return trust.GatewayID{}, errExpired
+	}
+	if !i.cfg.Prober.HoldsIdentity(r.ID, intro.Boot, from) {
+		report.Count("introduction.duplicate")
+		report.Refuse(r.Chain.Certificate.Gateway, "a second machine at %v has its keys", from.Host())
+		return trust.GatewayID{}, errors.New("another machine answers with this identity")
 	}
 	if err := registry.OfferVerified(r, peers.FromIntroduction); err != nil {
 		return trust.GatewayID{}, err
