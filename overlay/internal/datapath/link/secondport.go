@@ -6,6 +6,7 @@ import (
 	"net/netip"
 	"os"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/system/memlimit"
@@ -21,6 +22,9 @@ const (
 	// secondPortIdle is how long a socket stays open without a datagram from the peer. The next probe opens a new
 	// socket, in case this flow is blocked too. The prober's longest pause on a path that answers is 25 s.
 	secondPortIdle = time.Minute
+	// secondPortSilence is how long a probe may stay unanswered before the next probe gets a new socket. A router that has
+	// tracked the flow before it had its port forward drops that flow for as long as the probes keep it alive.
+	secondPortSilence = 5 * time.Second
 	// secondPortWait bounds the time that a full send buffer delays the sender.
 	secondPortWait = 5 * time.Millisecond
 )
@@ -42,6 +46,8 @@ type secondPort struct {
 	peer   trust.GatewayID
 	remote netip.AddrPort
 	conn   *net.UDPConn // nil until the path is probed, and again after secondPortIdle without a datagram
+	// unansweredSince is when conn sent its first probe after its last received datagram, in Unix nanoseconds; 0: none.
+	unansweredSince *atomic.Int64
 }
 
 // SecondPort returns the path from another UDP port to an address of a peer. It forgets the peer's earlier such path to
@@ -57,7 +63,7 @@ func (p *Port) SecondPort(id trust.GatewayID, to netip.AddrPort) via.Path {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.byPath[path] == nil {
-		s.byPath[path] = &secondPort{peer: id, remote: to}
+		s.byPath[path] = &secondPort{peer: id, remote: to, unansweredSince: new(atomic.Int64)}
 	}
 	return path
 }
@@ -75,7 +81,7 @@ func (s *secondPorts) find(path via.Path) secondPort {
 	return secondPort{}
 }
 
-// keepOpen opens the socket of a path if necessary.
+// keepOpen is called before each probe. It opens the socket of a path if necessary, and replaces a socket that gets no answers.
 func (s *secondPorts) keepOpen(path via.Path) error {
 	if s == nil || !path.IsSecondPort() {
 		return nil
@@ -88,16 +94,24 @@ func (s *secondPorts) keepOpen(path via.Path) error {
 		return net.ErrClosed
 	case sp == nil:
 		return ErrNoPath
-	case sp.conn == nil:
+	case sp.conn == nil || sp.isSilent():
 		c, err := net.DialUDP("udp", nil, net.UDPAddrFromAddrPort(sp.remote))
 		if err != nil {
 			return err
 		}
 		_ = c.SetReadBuffer(memlimit.Scale(hopBuffer)) // best effort: the host may allow less
+		sp.close()
 		sp.conn = c
+		sp.unansweredSince.Store(0)
 		s.running.Go(func() { s.read(sp, c, path) }) // ends with the socket or its deadline
 	}
+	sp.unansweredSince.CompareAndSwap(0, time.Now().UnixNano())
 	return nil
+}
+
+func (sp *secondPort) isSilent() bool {
+	since := sp.unansweredSince.Load()
+	return since != 0 && time.Since(time.Unix(0, since)) >= secondPortSilence
 }
 
 // read passes the datagrams of a socket to the inbox. It ends, and closes the socket, when nothing has arrived for
@@ -118,12 +132,15 @@ func (s *secondPorts) read(sp *secondPort, c *net.UDPConn, path via.Path) {
 		}
 		received = err == nil // any other error reports ICMP about a datagram that was sent
 		if received {
+			sp.unansweredSince.Store(0)
 			s.inbox.put(buf[:n], path)
 		}
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	sp.conn = nil
+	if sp.conn == c {
+		sp.conn = nil
+	}
 	_ = c.Close() // a UDP socket has nothing to flush
 }
 

@@ -60,3 +60,28 @@ func TestWireGuardMessageIsNoFramedProbe(t *testing.T) {
 		}
 	}
 }
+
+func TestSecondPortChangesOnlyWhileItGetsNoAnswer(t *testing.T) {
+	ga, gb := newGateway(t, nil, 1), newGateway(t, nil, 2)
+	ga.run(t)
+	introduce(t, ga, gb)
+	path := ga.SecondPort(gb.own.ID, netip.AddrPortFrom(netip.MustParseAddr("127.0.0.1"), gb.LocalPort()))
+	probe := func() string {
+		if err := ga.SendProbe(gb.own.ID, path, [16]byte{1}, ProbeSize); err != nil {
+			t.Fatal(err)
+		}
+		return ga.secondPorts.find(path).conn.LocalAddr().String()
+	}
+	first := probe()
+	unansweredSince := ga.secondPorts.find(path).unansweredSince
+	unansweredSince.Add(-int64(secondPortSilence))
+	second := probe()
+	if second == first {
+		t.Errorf("the probes keep the flow from %s, which gets no answer", first)
+	}
+	gb.run(t)
+	testwait.True(t, "an answer", func() bool { return unansweredSince.Load() == 0 })
+	if third := probe(); third != second {
+		t.Errorf("the flow from %s was answered, and has moved to %s", second, third)
+	}
+}
