@@ -66,6 +66,7 @@ func (m *Mesh) buildDiscovery(e events) {
 		EndpointNames: m.cfg.EndpointNames,
 		SeedNames:     m.cfg.SeedNames,
 		LookupHost:    m.cfg.LookupHost,
+		Upstream:      e.upstream,
 		NewMapper:     m.platform.portMapper(m),
 		Map:           m.cfg.Map,
 		Virtual:       m.cfg.virtualUnderlay(),
@@ -108,6 +109,7 @@ func (m *Mesh) buildAnnouncement(e events, last lastRun) {
 		CarriesData: m.cfg.Device != DeviceNone || m.hooks.Device != nil,
 		Names:       e.namesDigest,
 		Homes:       e.homes,
+		Reachable:   m.discovery.Reachable,
 		HasWarnings: e.hasWarnings,
 		Unconfirmed: e.unconfirmed,
 		Pools:       e.pools,
@@ -158,6 +160,7 @@ func (m *Mesh) buildReplication(e events) {
 		TLSPort:        m.cfg.Relaying.TLS,
 		Admit:          e.admit,
 		HasHomeGateway: e.attached,
+		Awaited:        m.membership.Awaited,
 	})
 	replication := replicate.Config{
 		Self:        m.self,

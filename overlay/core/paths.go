@@ -10,6 +10,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/path"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
 )
 
 // PathReason says why the path to a peer was chosen; the values are stable.
@@ -72,6 +73,8 @@ func traitsOf(r *record.Record) path.Traits {
 		Metered:      r.Capabilities&record.Metered != 0,
 		Leaf:         c.Leaf,
 		ServesLeaves: r.Serves(),
+
+		LacksRelayRole: !peers.Relays(r),
 	}
 }
 

@@ -179,7 +179,7 @@ func (m *Mesh) peerStatus(r *record.Record, now time.Time) PeerStatus {
 		Issuer:       m.registry.IsIssuer(r),
 		Strict:       r.Capabilities&record.Strict != 0,
 		Metered:      r.Capabilities&record.Metered != 0,
-		Relays:       peers.Relays(r),
+		Relays:       peers.RelaysFor(r, m.self.Chain()),
 	}
 	m.addCurrentPath(&p, r)
 	m.addPaths(&p, r.ID)

@@ -95,7 +95,7 @@ type SelfStatus struct {
 	// PortMapping says whether the router forwards the port; missing if port mapping is off.
 	PortMapping *PortMappingStatus `json:"portMapping,omitempty"`
 
-	// Relays says that this gateway has the relay role, and that Config.Relaying does not turn it off.
+	// Relays says that this gateway relays: for all members with the relay role, and else for its own organisation.
 	Relays bool `json:"relays,omitempty"`
 	// Relaying is the traffic that this gateway relayed in the last minutes.
 	Relaying []RelayStatus `json:"relaying,omitempty"`

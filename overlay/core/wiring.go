@@ -501,6 +501,8 @@ func (e events) EndpointsChanged() {
 	}
 }
 
+func (e events) upstream() []netip.AddrPort { return e.m.names.ConfiguredUpstream() }
+
 // BypassChanged handles new bypass routes, which keep the gateway's own UDP packets out of the mesh. The source addresses
 // may differ now, and more prefixes may be routable.
 func (e events) BypassChanged() {

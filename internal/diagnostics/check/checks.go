@@ -287,6 +287,12 @@ var (
 		cause: "A gateway does not answer, or its tunnel does not work.",
 		fix:   "Check that meshd runs there, and that UDP passes in both directions.",
 	})
+	NoKnownAddress = declare(peerSubject, Check{
+		name:  "no-known-address",
+		cause: "No gateway answers at any address or host name that this gateway knows.",
+		fix:   "Check the uplink. If a gateway has a new address, run `meshd connect ADDRESS`.",
+		hint:  "check the uplink; a dynamic DNS name in the endpoints of a public gateway lets its peers follow it (docs/nat.md)",
+	})
 	PeerStopped = declare(peerSubject, Check{
 		name:  "peer-stopped",
 		cause: "A gateway has announced its shutdown.",
@@ -367,12 +373,12 @@ var (
 	NoRelay = declare(peerSubject, Check{
 		name:  "no-relay",
 		cause: "No gateway relays, so sites without a direct path are disconnected.",
-		fix:   "Run `meshd grants add GATEWAY --relay` for a gateway with a public address.",
+		fix:   "Give a gateway a public address or a forwarded port, so that it [relays](../nat.md#relays).",
 	})
 	SingleRelay = declare(peerSubject, Check{
 		name:  "single-relay",
 		cause: "Only one gateway relays.",
-		fix:   "Run `meshd grants add GATEWAY --relay` for a second gateway with a public address.",
+		fix:   "Give a second gateway a public address or a forwarded port, so that it [relays](../nat.md#relays).",
 	})
 	RelayAddress = declare(peerSubject, Check{
 		name:  "relay-address",

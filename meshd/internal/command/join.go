@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"syscall"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -40,6 +41,8 @@ the state directory. It prints the command that starts the gateway.
 With "-" it prompts for the ticket or reads it from standard input, which keeps it out of the
 process list and the shell history. Quoting and line breaks added by mail or chat programs are
 ignored. Join tries the addresses in the ticket, and the "seeds" of the configuration.
+If all members are behind NATs, it joins through the first member that calls this machine: the issuer
+calls the last address of a gateway that the ticket replaces, and meshd connect calls any address.
 
 Join is idempotent, also while the gateway runs: if this machine has joined with the same ticket, it
 changes nothing, prints "already joined" and succeeds. It replaces an ephemeral gateway that has
@@ -115,8 +118,7 @@ func redeem(
 	}
 	answered := make(chan answer, 1)
 	go func() { // ends with ctx at the latest
-		result, err := core.Join(ctx, core.OpenDir(c.State), ticket,
-			core.JoinOptions{Port: c.Port, First: first, Seeds: c.Seeds, SeedNames: c.SeedNames})
+		result, err := joinAtOwnPort(ctx, c, ticket, first)
 		answered <- answer{result, err}
 	}()
 	var result answer
@@ -129,6 +131,21 @@ func redeem(
 		result = <-answered
 	}
 	return result.JoinResult, false, result.err
+}
+
+// joinAtOwnPort joins from the port that the gateway will have, because members behind NATs call that port of a gateway that
+// they have lost. If another gateway of this host has the default port, any port serves.
+func joinAtOwnPort(ctx context.Context, c *conf.Config, ticket core.Ticket, first core.FirstGateway) (core.JoinResult, error) {
+	options := core.JoinOptions{Port: cmp.Or(c.Port, core.DefaultPort), First: first, Seeds: c.Seeds, SeedNames: c.SeedNames}
+	if c.Device != core.DeviceTUN {
+		options.Port = c.Port
+	}
+	result, err := core.Join(ctx, core.OpenDir(c.State), ticket, options)
+	if c.Port == 0 && errors.Is(err, syscall.EADDRINUSE) {
+		options.Port = 0
+		return core.Join(ctx, core.OpenDir(c.State), ticket, options)
+	}
+	return result, err
 }
 
 // printJoined prints the result of a join, and the next command. already says that the gateway had joined before.
@@ -168,7 +185,8 @@ func explainJoin(err error, p *paths) error {
 	}
 	if errors.Is(err, core.ErrNoPath) || errors.Is(err, context.DeadlineExceeded) || isTimeout(err) {
 		return cli.Hint(err, "check that meshd runs there (meshd status) and that no firewall blocks UDP to these addresses; "+
-			"a site that has only an HTTP proxy needs HTTPS_PROXY here, and relayTLS: 443 there")
+			"a site that has only an HTTP proxy needs HTTPS_PROXY here, and relayTLS: 443 there; "+
+			"if only this machine is public, run meshd connect ITS-ADDRESS on a member while join waits")
 	}
 	return explain(err, p)
 }

@@ -50,7 +50,7 @@ func lookUp(ctx context.Context, names []string) ([]netip.AddrPort, error) {
 		found, err := net.DefaultResolver.LookupNetIP(limited, "ip", host)
 		cancel()
 		if err != nil {
-			return nil, cli.Hint(fmt.Errorf("%s is an endpoint of this gateway: %w", name, err), "give an address instead: --endpoint ADDRESS:PORT")
+			return nil, cli.Hint(fmt.Errorf("endpoint %s: %w", name, err), "give an address instead of the name")
 		}
 		for _, a := range found {
 			e := netip.AddrPortFrom(a.Unmap().WithZone(""), port)

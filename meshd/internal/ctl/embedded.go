@@ -30,6 +30,7 @@ func NewServer(mesh *core.Mesh, about About) *Server {
 		WANEmu:    mesh.TestBed(),
 		Names:     mesh.DNS().List,
 		Map:       mesh.Self().Map,
+		Connect:   mesh.Connect,
 		Drain:     mesh.SetDrained,
 		Reload:    func() (Reloaded, error) { return Reloaded{}, ErrEmbedded },
 		Diagnoser: mesh,

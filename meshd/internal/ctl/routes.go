@@ -16,6 +16,7 @@ var (
 	GetMatrix   = newCall("GET /v1/matrix", (*Server).matrix)
 	MatrixHosts = newCall("POST /v1/matrix/hosts", (*Server).hosts)
 	SendPing    = newCall("POST /v1/ping", (*Server).ping)
+	Connect     = newCall("POST /v1/connect", (*Server).connect).within(bounds{maxBody, connectTimeout})
 	Diagnose    = newCall("POST /v1/diagnose", (*Server).diagnose)
 	GetFindings = newCall("GET /v1/findings", (*Server).findings)
 	Impair      = newCall("POST /v1/impair", (*Server).impair).within(surveyBounds)
@@ -69,7 +70,7 @@ var (
 // calls are the routes that the server serves, besides routeEvents.
 var calls = []route{
 	GetAbout, GetStatus, GetHealth, GetRoutes, GetNames, Reload, Drain, Undrain,
-	GetMatrix, MatrixHosts, SendPing, Diagnose, GetFindings, Impair, Measure,
+	GetMatrix, MatrixHosts, SendPing, Connect, Diagnose, GetFindings, Impair, Measure,
 	ListRouteSets, GetRouteSet, PutRouteSet, DeleteRouteSet, ListPeerKeys, ReplacePeerKey,
 	ListTickets, CreateTicket, CancelTicket, ListGrants, AddGrant, ReleaseGrant, PlanRemoval, RemoveMember,
 	AddIssuer, Leave, Recover, GetAudit,

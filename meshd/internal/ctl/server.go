@@ -69,6 +69,8 @@ type Server struct {
 	Map core.PrefixMap
 	// Drain is core.Mesh.SetDrained.
 	Drain func(ctx context.Context, drained bool) error
+	// Connect is core.Mesh.Connect.
+	Connect func(ctx context.Context, to []netip.AddrPort) (gateway string, _ error)
 	// Reload applies the configuration file.
 	Reload func() (Reloaded, error)
 	// Diagnoser runs the checks of meshd doctor.

@@ -42,7 +42,7 @@ func ofRelays(s ctl.Status) (warnings, notes []core.Finding) {
 		return p.Relayed && settled && !p.Ephemeral && !p.Intermittent && !p.Leaf
 	})
 	f := core.Finding{Check: check.SingleRelay,
-		Fix: "let another gateway with a public address relay; on an issuer: meshd grants add GATEWAY --relay"}
+		Fix: "give another gateway a public address or a forwarded port (docs/nat.md); for other organisations: meshd grants add GATEWAY --relay"}
 	switch {
 	case len(relays) > 1 || len(sites) < 3 || s.Self.Leaf: // a leaf does not list all gateways
 		return nil, nil

@@ -1,6 +1,7 @@
 package enrol
 
 import (
+	"cmp"
 	"context"
 	"crypto/ecdh"
 	"crypto/ed25519"
@@ -31,6 +32,10 @@ const (
 	roundPause  = 500 * time.Millisecond // between two rounds over all seeds, on average
 )
 
+// Members behind NATs cannot be called, but they keep calling the address of a gateway that they have lost. So the joining
+// machine also sends its request to each gateway that introduces itself. maxCallers of them can wait for their turn.
+const maxCallers = 4
+
 // request opens a temporary port, sends the join request to the ticket's seeds, and returns the issuer's reply.
 // The request travels over QUIC (package stream), on top of a UDP port or of a TLS tunnel to a seed (package link).
 func request(ctx context.Context, t *trust.Ticket, identity ed25519.PrivateKey, opts meshtypes.JoinOptions) (*trust.EnrolReply, error) {
@@ -46,7 +51,20 @@ func request(ctx context.Context, t *trust.Ticket, identity ed25519.PrivateKey, 
 	if err != nil {
 		return nil, err
 	}
-	streams, err := stream.New(stream.Config{Conn: port.StreamConn(), Identity: identity, Logger: opts.Logger})
+	callers := make(chan via.Path, maxCallers)
+	streams, err := stream.New(stream.Config{
+		Conn:      port.StreamConn(),
+		Identity:  identity,
+		Logger:    opts.Logger,
+		Introduce: func() []byte { return nil }, // never sent, because Verify refuses all
+		Verify: func(_ trust.IdentityKey, _ []byte, from via.Path) (trust.GatewayID, error) {
+			select {
+			case callers <- from:
+			default: // the gateway will call again
+			}
+			return trust.GatewayID{}, errors.New("this machine is no member yet")
+		},
+	})
 	if err != nil {
 		return nil, errors.Join(err, port.Close())
 	}
@@ -64,18 +82,19 @@ func request(ctx context.Context, t *trust.Ticket, identity ed25519.PrivateKey, 
 	usesHostNetwork := opts.ListenPacket == nil
 	paths := discovery.JoinPaths(lookup, t.Seeds, usesHostNetwork, port.TLSPath) // also TLS: a firewall may block UDP
 	cancel()
-	reply, err := askSeeds(ctx, streams, t, identity, paths, port.ProxyError)
+	reply, err := askSeeds(ctx, streams, t, identity, paths, callers, port.ProxyError)
 	if proxyErr := port.ProxyError(); err != nil && proxyErr != nil {
 		err = fmt.Errorf("%w; %w", err, proxyErr)
 	}
 	return reply, err
 }
 
-// askSeeds sends the encrypted request on all paths, in rounds, until a path brings a reply or ctx ends.
+// askSeeds sends the encrypted request on all paths, in rounds, and to all callers, until a path brings a reply or ctx ends.
 // [Server.Handle] is the other end.
 // An invalid HTTPS_PROXY ends the attempt after one round, in which UDP and a direct TLS connection may still succeed.
 func askSeeds(
-	ctx context.Context, streams *stream.Transport, t *trust.Ticket, identity ed25519.PrivateKey, paths []via.Path, proxyErr func() error,
+	ctx context.Context, streams *stream.Transport, t *trust.Ticket, identity ed25519.PrivateKey,
+	paths []via.Path, callers <-chan via.Path, proxyErr func() error,
 ) (*trust.EnrolReply, error) {
 	// The issuer encrypts its reply to this key, so a seed that forwards the reply cannot read it.
 	replyKey, err := ecdh.X25519().GenerateKey(rand.Reader)
@@ -99,6 +118,39 @@ func askSeeds(
 		}
 		return reply, nil
 	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	ofCaller := make(chan *trust.EnrolReply, 1)
+	go func() { // ends with ctx
+		ofCaller <- askCallers(ctx, callers, ask)
+		cancel()
+	}()
+	reply, err := askInRounds(ctx, t, paths, ask, proxyErr)
+	cancel()
+	if reply = cmp.Or(reply, <-ofCaller); reply != nil {
+		return reply, nil
+	}
+	return nil, err
+}
+
+// askFunc sends the join request along a path, and returns the issuer's reply.
+type askFunc func(context.Context, via.Path) (*trust.EnrolReply, error)
+
+// askCallers returns the first reply that comes through a caller, or nil when ctx ends.
+func askCallers(ctx context.Context, callers <-chan via.Path, ask askFunc) *trust.EnrolReply {
+	for {
+		select {
+		case <-ctx.Done():
+			return nil
+		case from := <-callers:
+			if reply, err := ask(ctx, from); err == nil {
+				return reply
+			}
+		}
+	}
+}
+
+func askInRounds(ctx context.Context, t *trust.Ticket, paths []via.Path, ask askFunc, proxyErr func() error) (*trust.EnrolReply, error) {
 	var failure error
 	for {
 		reply, err := firstReply(ctx, paths, ask)
@@ -145,9 +197,7 @@ func noAnswerError(t *trust.Ticket, last error) error {
 }
 
 // firstReply asks all seeds with staggered starts, and returns the first reply, or the error that errorToReport chooses.
-func firstReply(
-	ctx context.Context, seeds []via.Path, ask func(context.Context, via.Path) (*trust.EnrolReply, error),
-) (*trust.EnrolReply, error) {
+func firstReply(ctx context.Context, seeds []via.Path, ask askFunc) (*trust.EnrolReply, error) {
 	type result struct {
 		reply *trust.EnrolReply
 		err   error

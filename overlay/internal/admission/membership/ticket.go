@@ -15,7 +15,8 @@ import (
 // the organisation. They redeem a reusable ticket for ephemeral members too, so they need the ticket before its first use.
 const standbyWait = 5 * time.Second
 
-// NewTicket makes a ticket with this gateway's endpoints as seeds. A new gateway presents the ticket to enrol.Server.Handle.
+// NewTicket makes a ticket whose seeds are the endpoints of this gateway and of the public gateways, which forward
+// the request. A new gateway presents the ticket to enrol.Server.Handle.
 func (s *Service) NewTicket(req meshtypes.TicketRequest) (ca.Ticket, error) {
 	if err := loop.Closed(s.stopped); err != nil {
 		return ca.Ticket{}, err
@@ -28,7 +29,8 @@ func (s *Service) NewTicket(req meshtypes.TicketRequest) (ca.Ticket, error) {
 	if err := ca.CheckPool(req.Pool, s.registry.Members()); err != nil {
 		return ca.Ticket{}, err
 	}
-	ticket, err := i.NewTicket(req, s.self, s.listener.Endpoints(), s.self.Now(), s.seedNames...)
+	seeds, names := s.ticketSeeds(req.Gateway)
+	ticket, err := i.NewTicket(req, s.self, seeds, s.self.Now(), names...)
 	if t := ticket.Parsed; err == nil {
 		s.report.AuditEvents(ticket.MadeEvent())
 		s.ledgerChanged()

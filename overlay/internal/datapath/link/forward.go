@@ -17,6 +17,8 @@ type RelayLimits struct {
 	Rate float64
 	// Pairs is how many others each gateway may send to.
 	Pairs int
+	// OwnOrganisation refuses the datagrams from and to the gateways of other organisations.
+	OwnOrganisation bool
 }
 
 // RelayTraffic is the traffic that this gateway relayed from one gateway to another.
@@ -102,12 +104,12 @@ func (c *forwarder) prune(now time.Time) {
 }
 
 // admitRelayed charges a datagram to the sender's limits, and returns the datagram's pair. If relaying is off or a limit
-// is exceeded, it counts the drop and returns nil.
-func (p *Port) admitRelayed(from, to trust.GatewayID, size int, now time.Time) *relayPair {
+// is exceeded, it counts the drop and returns nil. foreign says that the sender or the receiver is of another organisation.
+func (p *Port) admitRelayed(from, to trust.GatewayID, foreign bool, size int, now time.Time) *relayPair {
 	c := &p.forwarder
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.limits == nil {
+	if c.limits == nil || (foreign && c.limits.OwnOrganisation) {
 		p.counters.relayRefused.Add(1)
 		return nil
 	}
@@ -148,16 +150,19 @@ func (p *Port) admitRelayed(from, to trust.GatewayID, size int, now time.Time) *
 // Consecutive data of one pair and TOS byte is collected in e.list, and queued in one call; the caller queues the rest
 // at the end of the batch. Probes and handshakes leave at once, through a send buffer that the data cannot fill.
 func (p *Port) forward(e *relayBatch, b []byte, from, to trust.GatewayID, tos byte) {
-	if e.pair == nil || e.pair.To != to { // else the path was checked earlier in this batch
-		if _, ok := p.directLeg(to); !ok {
+	if e.receiver == nil || e.receiver.id != to { // else the path was checked earlier in this batch
+		next, ok := p.directLeg(to)
+		if !ok {
 			p.counters.relayNoPath.Add(1)
 			return
 		}
+		e.receiver = next.peer
 	}
 	if e.now.IsZero() {
 		e.now = time.Now()
 	}
-	r := p.admitRelayed(from, to, len(b)-relayAt, e.now)
+	foreign := e.owner.peer.foreign.Load() || e.receiver.foreign.Load()
+	r := p.admitRelayed(from, to, foreign, len(b)-relayAt, e.now)
 	switch {
 	case r == nil: // admitRelayed has counted the drop
 	case !isData(b):

@@ -190,13 +190,43 @@ func TestOnlyWhoMayRelaysAndOnlyForItsSender(t *testing.T) {
 	})
 }
 
+func TestRelayWithoutTheRoleRefusesOtherOrganisations(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := newMemNet()
+		a, relay, b := newGateway(t, n, 1), newGateway(t, n, 2), newGateway(t, n, 3)
+		for _, g := range []*gateway{a, relay, b} {
+			g.run(t)
+		}
+		hide(t, a, relay, b)
+		limits := plenty
+		limits.OwnOrganisation = true
+		relay.SetRelayLimits(&limits)
+		for _, foreign := range []*gateway{nil, a, b} {
+			for _, g := range []*gateway{a, b} {
+				keys := record(g.own)
+				keys.Foreign = g == foreign
+				if err := relay.SetPeer(keys); err != nil {
+					t.Fatal(err)
+				}
+			}
+			if err := a.SendGossip(b.own.ID, []byte("x")); err != nil {
+				t.Fatal(err)
+			}
+			synctest.Wait()
+		}
+		if refused := relay.Counters().RelayRefused; refused != 2 || len(b.gotGossip()) != 1 {
+			t.Errorf("%d datagrams were refused and %d relayed, want 2 and 1", refused, len(b.gotGossip()))
+		}
+	})
+}
+
 func TestRelayKeepsItsLimits(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newGateway(t, newMemNet(), 1)
 		p.SetRelayLimits(&RelayLimits{Rate: 1000, Pairs: 2})
 		const forwards, exceeded = true, false
 		admit := func(from, to trust.GatewayID, size int, now time.Time) bool {
-			return p.admitRelayed(from, to, size, now) != nil
+			return p.admitRelayed(from, to, false, size, now) != nil
 		}
 		now, from := time.Now(), trust.GatewayID{1}
 		var got []bool

@@ -300,6 +300,7 @@ func (c *computation) routeFault(from *Announcement, p netip.Prefix) string {
 // Every offered prefix goes into Desired.Held, so that its packets do not follow a default route. If no gateway that
 // offers a prefix is a peer, the prefix gets no route, and all its offers are standby.
 func (c *computation) chooseRoutes() {
+	c.offered = slices.DeleteFunc(c.offered, c.yieldsToPartner)
 	c.out.Held = appendSortedByPrefix(nil, c.offered, &c.sortKeys, func(p *netip.Prefix) netip.Prefix { return *p })
 	for i, p := range c.out.Held {
 		offers := c.offers[p]
@@ -321,6 +322,34 @@ func (c *computation) chooseRoutes() {
 		peer := &c.out.Peers[c.peers[r.Peer]]
 		peer.Allowed = append(peer.Allowed, p)
 	}
+}
+
+// yieldsToPartner reports whether p is a LAN address that only dead gateways announce, while a live gateway on their LAN is
+// active for the prefix around p. That gateway then carries the traffic, so that an operator can reach the dead one to
+// repair it. yieldsToPartner records the offers for p as standby.
+func (c *computation) yieldsToPartner(p netip.Prefix) bool {
+	offers := c.offers[p]
+	isLive := func(o offer) bool { return o.usable && o.alive }
+	isAttached := func(o offer) bool { return slices.ContainsFunc(o.from.Attached, p.Overlaps) }
+	if !p.IsSingleIP() || slices.ContainsFunc(offers, isLive) || slices.ContainsFunc(offers, isAttached) {
+		return false
+	}
+	var around []offer
+	for bits := p.Bits() - 1; bits >= 0 && around == nil; bits-- {
+		around = c.offers[netip.PrefixFrom(p.Addr(), bits).Masked()]
+	}
+	if around == nil {
+		return false
+	}
+	active := slices.MinFunc(around, compareOffers)
+	isElsewhere := func(o offer) bool { return !o.from.Placement().SharesLAN(active.from.Placement()) }
+	if !isLive(active) || slices.ContainsFunc(offers, isElsewhere) {
+		return false
+	}
+	for _, o := range offers {
+		c.addStandby(o.from, p, "does not answer, and is reached through "+active.from.Name)
+	}
+	return true
 }
 
 // compareOffers orders the best first.

@@ -2,6 +2,7 @@ package engine
 
 import (
 	"net/netip"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -469,5 +470,31 @@ func TestComputeDoesNotChangeItsInputs(t *testing.T) {
 	Compute(in)
 	if diff := cmp.Diff(before, in, cmp.Comparer(func(a, b netip.Addr) bool { return a == b }), cmp.Comparer(func(a, b netip.Prefix) bool { return a == b })); diff != "" {
 		t.Errorf("-before +after:\n%s", diff)
+	}
+}
+
+func TestLiveGatewayCarriesTheAddressOfItsDeadPartner(t *testing.T) {
+	host := prefix("192.168.2.12/32")
+	for name, c := range map[string]struct {
+		change   func(in *Inputs)
+		ownRoute bool
+	}{
+		"both answer":               {func(in *Inputs) { in.Alive[trust.GatewayID{2}] = true }, true},
+		"the standby is dead":       {func(*Inputs) {}, false},
+		"the standby never came up": {func(in *Inputs) { in.Proven[trust.GatewayID{2}] = false }, false},
+		"both are dead":             {func(in *Inputs) { in.Alive[trust.GatewayID{1}] = false }, true},
+		"it is not on the LAN":      {func(in *Inputs) { in.Announcements[2].Standalone = true }, true},
+		"it is an attached peer":    {func(in *Inputs) { in.Announcements[2].Attached = []netip.Prefix{host} }, true},
+	} {
+		standby := gateway(2, "two", "192.168.2.0/24")
+		standby.Routes = append(standby.Routes, meshtypes.Route{Prefix: host})
+		in := observed(gateway(1, "two", "192.168.2.0/24"), standby)
+		in.Alive[standby.ID] = false
+		c.change(&in)
+		d := Compute(in)
+		routed := slices.ContainsFunc(d.Routes, func(r Route) bool { return r.Prefix == host })
+		if held := slices.Contains(d.Held, host); routed != c.ownRoute || held != c.ownRoute {
+			t.Errorf("%s: the address has a route: %t, is held: %t; want %t", name, routed, held, c.ownRoute)
+		}
 	}
 }

@@ -206,9 +206,14 @@ func SameSite(a, b trust.Chain) bool {
 	return a.Certificate.Site == b.Certificate.Site && a.Delegation.SameOrganisation(b.Delegation)
 }
 
-// Relays reports whether a gateway offers to relay and its certificate permits that.
+// Relays reports whether a gateway offers to relay, and has the role that lets it relay for all organisations.
 func Relays(r *record.Record) bool {
 	return r.Capabilities&record.Relays != 0 && r.Chain.Certificate.Permissions&trust.MayRelay != 0
+}
+
+// RelaysFor reports whether a gateway relays for the member with a chain. A gateway needs no role to relay for its own organisation.
+func RelaysFor(r *record.Record, member trust.Chain) bool {
+	return Relays(r) || (r.Capabilities&record.Relays != 0 && r.Chain.Delegation.SameOrganisation(member.Delegation))
 }
 
 // ByName orders records by site, gateway name and ID.

@@ -81,6 +81,7 @@ type Config struct {
 	Homes       func() []trust.GatewayID // returns record.Record.Homes; may be nil
 	Pools       func() []netip.Prefix    // returns record.Record.Pools; may be nil
 
+	Reachable   func() bool // whether peers can reach this gateway without hole punching; nil means false
 	HasWarnings func() bool // the value of record.HasWarnings; nil means false
 	Unconfirmed func() bool // the value of record.PolicyUnconfirmed; nil means false
 
@@ -146,15 +147,22 @@ func (p *Publisher) SequenceExhausted() bool {
 	return p.cfg.Sequence.Exhausted(p.cfg.Self.Certificate().Generation)
 }
 
-// Relays reports whether this gateway is configured to relay and its certificate permits that.
+// Relays reports whether this gateway relays, at least for its own organisation.
 func (p *Publisher) Relays() bool { return p.relayLimits(p.cfg.Self.Certificate()) != nil }
 
-// relayLimits returns the configured limits, or nil if relaying is off or the certificate does not permit relaying.
+// relayLimits returns nil unless this gateway relays. With the role, it relays for all organisations. Without the role,
+// a reachable gateway relays for its own organisation, so that a mesh does not lose its relay with one machine.
 func (p *Publisher) relayLimits(c *trust.Certificate) *link.RelayLimits {
-	if c.Permissions&trust.MayRelay == 0 {
+	if p.cfg.Relay == nil || c.Permissions&trust.MayRelay != 0 {
+		return p.cfg.Relay
+	}
+	isProgram := c.Ephemeral || p.cfg.Standalone
+	if isProgram || p.cfg.Metered || p.cfg.Reachable == nil || !p.cfg.Reachable() {
 		return nil
 	}
-	return p.cfg.Relay
+	limits := *p.cfg.Relay
+	limits.OwnOrganisation = true
+	return &limits
 }
 
 // Run publishes a new record whenever its content changes. It checks twice after each trigger. The record depends on

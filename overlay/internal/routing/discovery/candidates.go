@@ -101,7 +101,7 @@ func (s *Service) TLSPaths(r *record.Record) []via.Path {
 // may not. A private address may belong to any local host, so the relay's record is not enough. The address must also be
 // that of a seed, or the address at which the relay last answered a probe (docs/reference/security.md).
 func (s *Service) TLSEndpoints(r *record.Record) (allowed []netip.AddrPort, refused []netip.Addr) {
-	if r.TLS == 0 || !peers.Relays(r) {
+	if r.TLS == 0 || !peers.RelaysFor(r, s.cfg.Self.Chain()) {
 		return nil, nil
 	}
 	validated, _, _ := s.cfg.Peers.EndpointsOf(r.ID)

@@ -13,6 +13,7 @@ import (
 	"context"
 	"math/rand/v2"
 	"net/netip"
+	"sync/atomic"
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/host/portmap"
@@ -70,6 +71,7 @@ type Config struct {
 	Endpoints, Seeds         []netip.AddrPort                                             // as configured
 	EndpointNames, SeedNames []string                                                     // valid for ParseHostPort
 	LookupHost               func(ctx context.Context, host string) ([]netip.Addr, error) // nil: the host's resolver
+	Upstream                 func() []netip.AddrPort                                      // the configured DNS servers for public names; required on a managed host
 
 	Map meshtypes.PrefixMap // the 1:1 NAT between LAN prefixes and the prefixes that the mesh sees
 	// NewMapper is NewPortMapper, or nil without port mapping.
@@ -91,7 +93,8 @@ type Service struct {
 	private      path.PrivateLimit // rate limit of the new private addresses of each peer
 	routes       routeCache
 	seedsChanged loop.Trigger
-	uplinks      string // the source addresses and default routes at the last CheckRoaming; used only there
+	reachable    atomic.Bool // see Reachable
+	uplinks      string      // the source addresses and default routes at the last CheckRoaming; used only there
 }
 
 // New returns a Service.
@@ -99,6 +102,9 @@ func New(cfg Config) *Service {
 	s := &Service{cfg: cfg, port: cfg.Port.LocalPort(), resolver: newResolver(cfg), seedsChanged: loop.NewTrigger()}
 	s.started = cfg.Self.Now()
 	s.mapper = s.newMapper()
+	if cfg.LookupHost == nil && cfg.Host.Managed() { // Only the resolver of such a host can depend on the tunnel.
+		s.resolver.lookup = withFallback(systemLookup, s.outsideResolvers)
+	}
 	return s
 }
 

@@ -29,8 +29,24 @@ func (s *Service) Endpoints() []netip.AddrPort {
 	}
 	ofOwnNames := s.resolver.addrs(false)
 	configured := slices.Concat(s.cfg.Endpoints, ofOwnNames, s.mapped()) // mapped is the port mapping on the router.
+	s.reachable.Store(isReachable(configured, sources))
 	return rank(configured, sources, agreed(s.cfg.Peers.Reflexive()), local, s.port)
 }
+
+// Reachable reports whether the last result of Endpoints had a public address that needs no hole punching.
+func (s *Service) Reachable() bool { return s.reachable.Load() }
+
+// isReachable reports whether a configured endpoint or the address of an uplink is public. A host with IPv4 behind a NAT
+// does not count by its IPv6 address, because such a router has a firewall too.
+func isReachable(configured []netip.AddrPort, sources []netip.Addr) bool {
+	if slices.ContainsFunc(sources, netip.Addr.Is4) {
+		sources = slices.DeleteFunc(slices.Clone(sources), netip.Addr.Is6)
+	}
+	return slices.ContainsFunc(sources, IsPublic) || slices.ContainsFunc(configured, func(e netip.AddrPort) bool { return IsPublic(e.Addr()) })
+}
+
+// IsPublic reports whether an address means the same host in all networks.
+func IsPublic(a netip.Addr) bool { return a.IsGlobalUnicast() && !isPrivate(a) }
 
 // rank orders endpoints by how likely peers can reach them: configured ones, the local addresses among the uplink
 // sources, reflexive addresses, and the other local addresses. It returns as many as fit into a record.

@@ -12,9 +12,11 @@ package introduce
 import (
 	"context"
 	"errors"
+	"fmt"
 	"maps"
 	"math/rand/v2"
 	"net"
+	"net/netip"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -103,6 +105,8 @@ type Config struct {
 	Admit func(trust.GatewayID) error
 	// HasHomeGateway reports that a leaf has no use for seeds and stored peers now. It may be nil.
 	HasHomeGateway func() bool
+	// Awaited returns the gateways at whose addresses a new machine may be waiting to join. It may be nil.
+	Awaited func() []*record.Record
 
 	Boot    trust.BootID
 	TLSPort uint16 // the TCP port on which a relay accepts peers; 0: none
@@ -165,11 +169,54 @@ func (i *Introducer) Run(ctx context.Context) error {
 
 // retrySeeds introduces this gateway to the configured seeds without backoff during a recent outage, until ctx ends.
 // A seed may be the only known address of the lost peer, and the prober does not know whose address a seed is.
+// retrySeeds also calls the gateways of Config.Awaited.
 func (i *Introducer) retrySeeds(ctx context.Context) {
 	for loop.Sleep(ctx, loop.Aligned(seedPause)) {
 		silent := slices.DeleteFunc(i.cfg.Discovery.ConfiguredSeeds(), i.cfg.Peers.IsLiveEndpoint)
-		if len(silent) > 0 && i.cfg.Discovery.InRecentOutage() {
+		if len(silent) > 0 && !i.cfg.Discovery.InRecentOutage() {
+			silent = nil
+		}
+		if i.cfg.Awaited != nil {
+			for _, r := range i.cfg.Awaited() {
+				silent = append(silent, i.lastAddresses(r)...)
+			}
+		}
+		if len(silent) > 0 {
 			dialAll(ctx, i.cfg.Discovery.DirectPaths(silent), i.introduce)
+		}
+	}
+}
+
+// lastAddresses returns where a gateway has last answered, and the public addresses of its names and its record.
+func (i *Introducer) lastAddresses(r *record.Record) []netip.AddrPort {
+	validated, _, _ := i.cfg.Peers.EndpointsOf(r.ID)
+	claimed := slices.DeleteFunc(i.cfg.Discovery.EndpointsOf(r), func(e netip.AddrPort) bool {
+		return e == validated || !discovery.IsPublic(e.Addr())
+	})
+	return append(claimed, validated) // DirectPaths leaves out a zero address.
+}
+
+// Connect introduces this gateway at some addresses until a member answers there, and returns that member.
+func (i *Introducer) Connect(ctx context.Context, to []netip.AddrPort) (trust.GatewayID, error) {
+	paths := i.cfg.Discovery.DirectPaths(to)
+	if len(paths) == 0 {
+		return trust.GatewayID{}, fmt.Errorf("%v: %w: want the address of a host outside the prefixes of the mesh", to, peers.ErrNoPath)
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	answered := make(chan trust.GatewayID, len(paths))
+	for {
+		dialAll(ctx, paths, func(ctx context.Context, to via.Path) {
+			if id, ok := i.tryIntroduction(ctx, to); ok {
+				answered <- id
+				cancel()
+			}
+		})
+		if len(answered) > 0 {
+			return <-answered, nil
+		}
+		if !loop.Sleep(ctx, minPause) {
+			return trust.GatewayID{}, fmt.Errorf("no member answers at %v: %w", to, peers.ErrNoPath)
 		}
 	}
 }
@@ -198,15 +245,17 @@ func dialAll(ctx context.Context, paths []via.Path, dial func(context.Context, v
 	_ = g.Wait() // no function returns an error
 }
 
-// introduce introduces this gateway along a path, and tells the listener of an answer.
+func (i *Introducer) introduce(ctx context.Context, to via.Path) { i.tryIntroduction(ctx, to) }
+
+// tryIntroduction introduces this gateway along a path, tells the listener of an answer, and returns who has answered.
 //
-// If this gateway's certificate has expired, introduce first sends a renewal request. It also sends a renewal request
+// If this gateway's certificate has expired, it first sends a renewal request. It also sends a renewal request
 // after the other gateway has refused the introduction, because the reply to that request says why.
-func (i *Introducer) introduce(ctx context.Context, to via.Path) {
+func (i *Introducer) tryIntroduction(ctx context.Context, to via.Path) (_ trust.GatewayID, answered bool) {
 	if i.cfg.Self.Expired() {
 		renewed := i.requestRenewal(ctx, to)
 		if !renewed && i.cfg.Self.Expired() { // A concurrent request may have renewed the certificate.
-			return
+			return trust.GatewayID{}, false
 		}
 	}
 	id, err := i.dial(ctx, to)
@@ -217,6 +266,7 @@ func (i *Introducer) introduce(ctx context.Context, to via.Path) {
 		i.cfg.Report.Log.Debug("introduced", "peer", id.Short(), "endpoint", to)
 		i.cfg.Listener.IntroductionAnswered(ctx, id)
 	}
+	return id, err == nil
 }
 
 // dial performs one introduction. If it succeeds, both sides have each other's record.

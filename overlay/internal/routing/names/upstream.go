@@ -28,6 +28,9 @@ func (s *Service) resolverConfig() *dns.ClientConfig {
 	return new(dns.ClientConfig)
 }
 
+// ConfiguredUpstream returns the servers that the settings name for public names.
+func (s *Service) ConfiguredUpstream() []netip.AddrPort { return s.currentSettings().Upstream }
+
 // upstream returns the servers for other names: the configured servers, or else those of the host.
 func (s *Service) upstream() (servers []netip.AddrPort) {
 	if servers = s.currentSettings().Upstream; len(servers) > 0 {
