@@ -11,7 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/components/backup"
+	"github.com/planetmesh/planetmesh/internal/system/agekey"
 )
 
 // runOne runs one command under an empty root command.
@@ -75,7 +75,7 @@ func TestBundleReplacesNoOtherFile(t *testing.T) {
 func TestRestoreRefusesBadFilesBeforeItConnects(t *testing.T) {
 	dir := t.TempDir()
 	key, plain := filepath.Join(dir, "key"), filepath.Join(dir, "plain.db")
-	_, _, err := backup.RecipientOf(key)
+	_, _, err := agekey.RecipientOf(key)
 	if err := errors.Join(err, os.WriteFile(plain, []byte("a snapshot"), 0o600)); err != nil {
 		t.Fatal(err)
 	}

@@ -12,6 +12,7 @@ import (
 
 	"filippo.io/age"
 
+	"github.com/planetmesh/planetmesh/internal/system/agekey"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/backup"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/encryption"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/etcd"
@@ -57,7 +58,7 @@ func planeWithData(t *testing.T, ca []byte) *hosttest.Fake {
 }
 
 func recordBackup(t *testing.T, dir string, ca []byte) {
-	to, _, err := backup.RecipientOf(filepath.Join(dir, "backup.identity"))
+	to, _, err := agekey.RecipientOf(filepath.Join(dir, "backup.identity"))
 	check(t, err)
 	d := backup.Destination{Recipients: []age.Recipient{to}, MeshSecrets: []string{workstationSecret}}
 	d.EncryptedMeshSecrets, _, err = backup.EncryptSecrets(nil, []string{planeSecret}, []string{fmt.Sprint(to)})

@@ -14,6 +14,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"go.yaml.in/yaml/v3"
 
+	"github.com/planetmesh/planetmesh/internal/system/agekey"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/backup"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube/kubetest"
@@ -25,7 +26,7 @@ import (
 
 func TestStoredBackupsOpen(t *testing.T) {
 	forReleases(t, "0.3.0", func(t *testing.T, release, dir string) {
-		keys := must(backup.ReadKeys(filepath.Join(dir, "backup.identity")))(t)
+		keys := must(agekey.Read(filepath.Join(dir, "backup.identity")))(t)
 		b := must(backup.Open(filepath.Join(dir, "backup.age"), keys...))(t)
 		snapshot := must(b.Snapshot.Open())(t)
 		defer snapshot.Close()
@@ -57,10 +58,10 @@ func TestStoredBackupsOpen(t *testing.T) {
 func TestStoredBackupsSurviveTheNextBackup(t *testing.T) {
 	forReleases(t, "0.3.0", func(t *testing.T, _, dir string) {
 		stored, identity := read(t, dir, "backup.age"), filepath.Join(dir, "backup.identity")
-		to, _, err := backup.RecipientOf(identity)
+		to, _, err := agekey.RecipientOf(identity)
 		check(t, err)
 		d := backup.Destination{File: filepath.Join(dir, "backup.age"), Recipients: []age.Recipient{to}}
-		d.Keys = must(backup.ReadKeys(identity))(t)
+		d.Keys = must(agekey.Read(identity))(t)
 		hosts := map[string]host.Host{"plane": planeWithData(t, read(t, dir, "ca.crt"))}
 		must(backup.Save(t.Context(), parse(t, "testdata", "packages.yaml"), hosts, d))(t)
 		if !bytes.Equal(read(t, dir, "backup.age.previous-1"), stored) {

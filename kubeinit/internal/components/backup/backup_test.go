@@ -13,6 +13,7 @@ import (
 
 	"filippo.io/age"
 
+	"github.com/planetmesh/planetmesh/internal/system/agekey"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/encryption"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/etcd"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
@@ -53,11 +54,11 @@ func save(t *testing.T, c kubetest.Cluster) (file string, keys []age.Identity, e
 	t.Helper()
 	dir := t.TempDir()
 	file, keyFile := filepath.Join(dir, "backup.age"), filepath.Join(dir, "new", "key")
-	to, _, err := RecipientOf(keyFile)
+	to, _, err := agekey.RecipientOf(keyFile)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if keys, err = ReadKeys(keyFile); err != nil {
+	if keys, err = agekey.Read(keyFile); err != nil {
 		t.Fatal(err)
 	}
 	var out bytes.Buffer
@@ -148,18 +149,5 @@ func TestDamagedBackupOrWrongKeyIsRefused(t *testing.T) {
 		if _, err := Open(file, keys...); err == nil {
 			t.Errorf("%s: accepted", name)
 		}
-	}
-}
-
-func TestKeyIsGeneratedOnceAndPrivate(t *testing.T) {
-	file := filepath.Join(t.TempDir(), "key")
-	first, created, err := RecipientOf(file)
-	second, again, errAgain := RecipientOf(file)
-	info, errStat := os.Stat(file)
-	if err := errors.Join(err, errAgain, errStat); err != nil {
-		t.Fatal(err)
-	}
-	if !created || again || info.Mode().Perm() != 0o600 || first.(*age.X25519Recipient).String() != second.(*age.X25519Recipient).String() {
-		t.Errorf("created %t, then %t; mode %v; keys %v and %v", created, again, info.Mode(), first, second)
 	}
 }

@@ -15,6 +15,7 @@ import (
 	"filippo.io/age"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/system/agekey"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/backup"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/etcd"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/ownership"
@@ -107,7 +108,7 @@ func (s *session) saveBackup(ctx context.Context, d backup.Destination, identity
 	}
 	// With the private keys, backup.Save can decrypt an existing d.File and check that it is a backup of this cluster.
 	if file, err := identityFile(s.console.Env, identity); err == nil {
-		d.Keys, _ = backup.ReadKeys(file) // the key is optional with recipients
+		d.Keys, _ = agekey.Read(file) // the key is optional with recipients
 	}
 	if explicit || len(d.Keys) == 0 {
 		// A scheduled job without the private key cannot identify a backup whose header lacks its origin, and must not fail.
@@ -145,7 +146,7 @@ func (s *session) defaultRecipients(identity string) (to []age.Recipient, genera
 	if _, err := os.Stat(file); errors.Is(err, fs.ErrNotExist) && keyIsOptional {
 		return to, false, nil
 	}
-	own, generated, err := backup.RecipientOf(file)
+	own, generated, err := agekey.RecipientOf(file)
 	if err != nil {
 		return nil, false, err
 	}

@@ -11,6 +11,7 @@ import (
 	"filippo.io/age"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/system/agekey"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/backup"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/encryption"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/etcd"
@@ -85,7 +86,7 @@ func openBackup(env []string, file, identity string, inv *inventory.Inventory) (
 		return nil, err
 	}
 	const otherKey = "name the key that the backup was encrypted to with --identity"
-	keys, err := backup.ReadKeys(identity)
+	keys, err := agekey.Read(identity)
 	if err != nil {
 		return nil, cli.Hint(err, otherKey)
 	}

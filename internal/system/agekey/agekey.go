@@ -1,4 +1,5 @@
-package backup
+// Package agekey reads and generates the age keys with which kubeinit and meshd encrypt their backups.
+package agekey
 
 import (
 	"bytes"
@@ -14,8 +15,8 @@ import (
 	"github.com/planetmesh/planetmesh/internal/text/plaintext"
 )
 
-// ReadKeys reads an age identity file, as age-keygen writes it.
-func ReadKeys(file string) ([]age.Identity, error) {
+// Read reads an age identity file, as age-keygen writes it.
+func Read(file string) ([]age.Identity, error) {
 	const maxSize = 16 << 20 // the limit of age
 	text, err := plaintext.ReadFile(file, maxSize)
 	if _, namesFile := errors.AsType[*fs.PathError](err); namesFile {
@@ -33,7 +34,7 @@ func ReadKeys(file string) ([]age.Identity, error) {
 // RecipientOf returns the public key of the first identity in a file. If the file does not exist, RecipientOf creates it
 // with a new identity, and created is true.
 func RecipientOf(file string) (to age.Recipient, created bool, err error) {
-	keys, err := ReadKeys(file)
+	keys, err := Read(file)
 	if errors.Is(err, fs.ErrNotExist) {
 		to, err = generate(file)
 		return to, err == nil, err
@@ -60,6 +61,6 @@ func generate(file string) (age.Recipient, error) {
 	if err := os.MkdirAll(filepath.Dir(file), 0o700); err != nil {
 		return nil, err
 	}
-	text := fmt.Appendf(nil, "# decrypts the backups of kubeinit\n# public key: %s\n%s\n", key.Recipient(), key)
+	text := fmt.Appendf(nil, "# decrypts the backups of Planetmesh\n# public key: %s\n%s\n", key.Recipient(), key)
 	return key.Recipient(), outfile.Create(file, text, 0o600)
 }
