@@ -15,6 +15,8 @@ import (
 // and becomes the advice in a Fault.
 type Reader struct {
 	Report
+	// Paths are the files that Path has read so far.
+	Paths []string
 	// Meant maps keys that users know from other programs to the keys of this format. The fault for such a key suggests
 	// the right key. The map's keys are in lower case, without "-" and "_".
 	Meant map[string]string

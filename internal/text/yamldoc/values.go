@@ -103,11 +103,13 @@ func (r *Reader) Path(out *string) Read {
 		read(n, field)
 		switch {
 		case text == "": // read has noted a fault
+			return
 		case filepath.IsAbs(text):
 			*out = filepath.Clean(text)
 		default:
 			*out = filepath.Join(filepath.Dir(r.File), text)
 		}
+		r.Paths = append(r.Paths, *out)
 	}
 }
 

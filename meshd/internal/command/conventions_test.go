@@ -60,6 +60,8 @@ func TestEveryNounHasListAndShow(t *testing.T) {
 var withoutJSON = map[string]string{
 	"meshd authority import":    "it prints no data",
 	"meshd authority new":       "it prints one key",
+	"meshd backup":              "it writes a file",
+	"meshd restore":             "it prints instructions",
 	"meshd certificate request": "it prints a file",
 	"meshd drain":               "it prints progress; status --json has the result",
 	"meshd export":              "it prints a file",

@@ -72,8 +72,9 @@ found a difference.`,
 		root.AddCommand(commands...)
 	}
 	group("Set up and run a gateway", newInit(), newTicket(), newJoin(), newRun(), newCheck(), newSchema(), newReload(),
-		newUnit(), newKillSwitch(), newCleanup())
-	group("Monitor and troubleshoot", newStatus(), newDoctor(), newHealth(), withList(newRoutes), withList(newNames), withList(newMatrix), newPing(), newConnect(), withList(newEvents), newBugreport(), newVersion())
+		newUnit(), newBackup(), newRestore(), newKillSwitch(), newCleanup())
+	group("Monitor and troubleshoot", newStatus(), newDoctor(), newHealth(), withList(newRoutes), withList(newNames),
+		withList(newMatrix), newPing(), newConnect(), withList(newEvents), newBugreport(), newVersion())
 	group("Routing, failover and access control", newRouteSet(), newDrain(), newPolicy())
 	group("The organisation as a file", newExport(), newPlan(), newApply())
 	group("Membership", withList(newTickets), withList(newGrants), withList(newOrganisations), withList(newKey), newRemove(), newReplace(), newLeave())

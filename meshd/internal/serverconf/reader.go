@@ -113,6 +113,7 @@ func (r *reader) include(o Option) {
 	path := resolve(r.server.dir, o.Args[0])
 	text, err := ReadFile(path)
 	if r.check(o, err) {
+		r.Included = append(r.Included, path)
 		r.addText(path, string(text))
 	}
 }

@@ -27,6 +27,7 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/diagnostics/inputerr"
@@ -122,6 +123,8 @@ type Report struct {
 	Server *Server
 	// Keys are the options that name a file with certificates or a key, by option name. The only argument is an absolute path.
 	Keys map[string]Option
+	// Included are the files that the option "config" has included.
+	Included []string
 	// IsServer says that an option selects the server mode.
 	IsServer bool
 	// Refusals are the options that keep meshd from behaving like OpenVPN.
@@ -130,6 +133,18 @@ type Report struct {
 	Warnings inputerr.List
 	// Ignored are the options without effect.
 	Ignored []Option
+}
+
+// Files returns the files and directories that the options name, except the status file.
+func (r Report) Files() []string {
+	paths := slices.Clone(r.Included)
+	for _, o := range r.Keys {
+		paths = append(paths, o.arg(0))
+	}
+	if s := r.Server; s != nil {
+		paths = append(paths, s.CRL, s.Leases.Path, s.clientDir.path)
+	}
+	return slices.DeleteFunc(paths, func(path string) bool { return !filepath.IsAbs(path) }) // the others are missing or inline
 }
 
 // Read reads the options of a server. It opens no key file and no file of a client.

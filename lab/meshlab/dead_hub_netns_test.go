@@ -1,0 +1,65 @@
+//go:build integration
+
+package meshlab_test
+
+import (
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
+	"github.com/planetmesh/planetmesh/lab/netlab"
+)
+
+// The test follows docs/trust.md and docs/operations.md. The hub is the only public gateway, and the two sites behind
+// symmetric NATs need it as their relay. One of them is the second issuer.
+func TestDeadHubIsReplacedByARestoreAndByATicket(t *testing.T) {
+	t.Parallel()
+	const hub, issuer = "gw3", "gw1"
+	topology, gateways := behindRelays()
+	topology.Hosts = slices.DeleteFunc(topology.Hosts, func(h netlab.HostSpec) bool { return h.Name == "gw4" || h.Name == "h4" })
+	topology.Nets = slices.DeleteFunc(topology.Nets, func(n netlab.Net) bool { return n.Name == "lan4" })
+	lab := newLab(t, topology)
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	must(lab.Up(testwait.Context(t), "acme", slices.Delete(gateways, 1, 2)))
+	mustBeHealthy := func() {
+		t.Helper()
+		mustBeFull(t, lab, netlab.PingOptions{})
+		for _, host := range []string{hub, issuer, "gw2"} {
+			mustPrint(t, lab, host, "2 of 2 other gateways up", meshd+" health")
+		}
+	}
+	loseHub := func() {
+		t.Helper()
+		must(lab.Kill(hub))
+		<-lab.Process(hub).Done()
+		mustMeshd(t, lab, hub, "", "cleanup", "--state", lab.StateDir(hub))
+		must(os.RemoveAll(lab.StateDir(hub)))
+		mustPrint(t, lab, issuer, "error: no other gateway answers", meshd+" health")
+	}
+	mustBeHealthy()
+	mustMeshd(t, lab, hub, "", "issuer", "add", "gw-1", "--yes")
+	dir := t.TempDir()
+	file, key := filepath.Join(dir, "hub.age"), filepath.Join(dir, "backup.key")
+	mustMeshd(t, lab, hub, "", "backup", file, "--identity", key, "--state", lab.StateDir(hub))
+
+	loseHub()
+	mustMeshd(t, lab, hub, "", "restore", file, "--identity", key)
+	must(lab.Run(testwait.Context(t), hub))
+	mustBeHealthy()
+
+	loseHub()
+	ticket, err := lab.Meshd(testwait.Context(t), issuer, "replace", "gw-3")
+	must(err)
+	_, err = lab.Join(testwait.Context(t), hub, strings.TrimSpace(ticket))
+	must(err)
+	must(lab.Run(testwait.Context(t), hub))
+	mustBeHealthy()
+}

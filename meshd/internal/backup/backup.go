@@ -1,0 +1,204 @@
+// Package backup saves a gateway into one encrypted file, and restores it: the state directory, the configuration file,
+// and the files that the configuration names. docs/dev/protocol.md has the format.
+package backup
+
+import (
+	"archive/tar"
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"filippo.io/age"
+	"github.com/planetmesh/planetmesh/meshd/internal/conf"
+	"github.com/planetmesh/planetmesh/overlay/core"
+)
+
+const (
+	format      = 1
+	infoName    = "backup.json"
+	certificate = "certificate" // the file without which a state directory holds no gateway
+	// maxSize bounds the content of a backup, which is kept in memory.
+	maxSize = 512 << 20
+)
+
+// Info describes a backup.
+type Info struct {
+	Format  int       `json:"format"`
+	Time    time.Time `json:"time"`
+	MeshID  string    `json:"meshID"`
+	Gateway string    `json:"gateway"`
+	State   string    `json:"state"`            // the state directory
+	Config  string    `json:"config,omitempty"` // the configuration file
+}
+
+// File is a file of a backup.
+type File struct {
+	Path string // absolute
+	Mode fs.FileMode
+	Data []byte
+}
+
+// Backup is the content of a backup.
+type Backup struct {
+	Info
+	Files []File // sorted by path
+}
+
+// Take reads a gateway, which may be running. named are the files and directories that its configuration names.
+func Take(ctx context.Context, c *conf.Config, named []string) (*Backup, error) {
+	gateway, ok := core.Existing(core.OpenDir(c.State))
+	if !ok {
+		_, err := core.OpenDir(c.State).Load(certificate)
+		if err == nil || errors.Is(err, fs.ErrNotExist) {
+			err = fmt.Errorf("%s: %w", c.State, core.ErrNoState)
+		}
+		return nil, err
+	}
+	b := &Backup{Info: Info{Format: format, Time: time.Now().UTC(), MeshID: gateway.MeshID.String(), Gateway: gateway.Gateway}}
+	b.State = c.State
+	if c.File != "" {
+		var err error
+		if b.Config, err = filepath.Abs(c.File); err != nil {
+			return nil, err
+		}
+		named = append(slices.Clone(named), b.Config)
+	}
+	// The state survives a crash at any instant, and two equal readings in a row show one instant.
+	const attempts = 50
+	for range attempts {
+		previous := b.Files
+		var err error
+		if b.Files, err = read(c.State, named); err != nil {
+			return nil, err
+		}
+		if slices.EqualFunc(previous, b.Files, sameFile) {
+			return b, nil
+		}
+		if err := ctx.Err(); err != nil {
+			return nil, err
+		}
+	}
+	return nil, fmt.Errorf("the files of the gateway have changed during each of %d readings; try again", attempts)
+}
+
+func sameFile(a, b File) bool { return a.Path == b.Path && bytes.Equal(a.Data, b.Data) }
+
+// read returns the state and the named files. Of a directory, it takes the regular files at its top level.
+func read(state string, named []string) (files []File, _ error) {
+	var paths []string
+	for _, path := range append(slices.Clone(named), state) {
+		path, err := filepath.Abs(path)
+		if err != nil {
+			return nil, err
+		}
+		entries, err := os.ReadDir(path)
+		if errors.Is(err, fs.ErrPermission) {
+			return nil, err
+		}
+		paths = append(paths, path)
+		for _, e := range entries {
+			if path != state || !belongsToHost(e.Name()) {
+				paths = append(paths, filepath.Join(path, e.Name()))
+			}
+		}
+	}
+	slices.Sort(paths)
+	size := int64(0)
+	for _, path := range slices.Compact(paths) {
+		info, err := os.Stat(path)
+		var data []byte
+		if err == nil && info.Mode().IsRegular() {
+			if size += info.Size(); size > maxSize {
+				return nil, fmt.Errorf("%s: the files of the gateway have more than %d bytes", path, maxSize)
+			}
+			data, err = os.ReadFile(path)
+		}
+		switch {
+		case errors.Is(err, fs.ErrNotExist): // a file of leases that is not written yet, or a file that the daemon has just deleted
+		case err != nil:
+			return nil, err
+		case info.Mode().IsRegular():
+			files = append(files, File{path, info.Mode().Perm(), data})
+		}
+	}
+	return files, nil
+}
+
+// belongsToHost reports whether a file of the state directory is a lock, a temporary file, or a note of changes to this host.
+func belongsToHost(name string) bool {
+	return name == "lock" || strings.HasPrefix(name, ".") || strings.HasPrefix(name, "hostnet")
+}
+
+// Write encrypts the backup.
+func (b *Backup) Write(w io.Writer, to ...age.Recipient) error {
+	info, err := json.Marshal(b.Info)
+	if err != nil {
+		return err
+	}
+	encrypted, err := age.Encrypt(w, to...)
+	if err != nil {
+		return err
+	}
+	archive := tar.NewWriter(encrypted)
+	for _, f := range slices.Concat([]File{{infoName, 0o600, info}}, b.Files) {
+		header := &tar.Header{Name: f.Path, Mode: int64(f.Mode), Size: int64(len(f.Data)), ModTime: b.Time}
+		if err := archive.WriteHeader(header); err != nil {
+			return err
+		}
+		if _, err := archive.Write(f.Data); err != nil {
+			return err
+		}
+	}
+	return errors.Join(archive.Close(), encrypted.Close())
+}
+
+// Read decrypts and checks a whole backup.
+func Read(r io.Reader, keys ...age.Identity) (*Backup, error) {
+	decrypted, err := age.Decrypt(r, keys...)
+	if _, wrongKey := errors.AsType[*age.NoIdentityMatchError](err); wrongKey {
+		return nil, errors.New("is encrypted to another key")
+	}
+	if err != nil { // The error of age quotes the file, which may be a secret key.
+		return nil, errors.New("is not an encrypted backup")
+	}
+	plain, err := io.ReadAll(io.LimitReader(decrypted, 2*maxSize))
+	if err != nil {
+		return nil, fmt.Errorf("is damaged: %w", err)
+	}
+	b := new(Backup)
+	archive := tar.NewReader(bytes.NewReader(plain))
+	if header, err := archive.Next(); err != nil || header.Name != infoName || json.NewDecoder(archive).Decode(&b.Info) != nil {
+		return nil, errNoBackup
+	}
+	switch {
+	case !filepath.IsAbs(b.State):
+		return nil, errNoBackup
+	case b.Format != format:
+		return nil, fmt.Errorf("has format %d, and this meshd knows format %d", b.Format, format)
+	}
+	for {
+		header, err := archive.Next()
+		if errors.Is(err, io.EOF) {
+			return b, nil
+		}
+		if err != nil || !filepath.IsAbs(header.Name) || header.Typeflag != tar.TypeReg {
+			return nil, errNoBackup
+		}
+		data, err := io.ReadAll(archive)
+		if err != nil {
+			return nil, errNoBackup
+		}
+		b.Files = append(b.Files, File{filepath.Clean(header.Name), header.FileInfo().Mode().Perm(), data})
+	}
+}
+
+var errNoBackup = errors.New("is not a backup of meshd")
