@@ -99,7 +99,7 @@ If no daemon runs, it works on the state directory, and takes only the name of a
 			if len(done) == 0 {
 				return err
 			}
-			defer warnOfFailedTests(cmd, &p)
+			defer warnOfACL(cmd, &p, done)
 			return cmp.Or(err, printResult(cmd, addedGrants{ctl.Version, done}, func(w io.Writer, added addedGrants, _ bool) {
 				for _, g := range added.Grants {
 					printGrant(w, g)
@@ -112,11 +112,13 @@ If no daemon runs, it works on the state directory, and takes only the name of a
 	return withJSON(withRoles(&roles, cmd))
 }
 
-// warnOfFailedTests runs the tests of the ACL again, because a new prefix can make a test fail.
+// warnOfACL names the rules that a renumbering would outdate. It also runs the tests of the ACL again,
+// because a new prefix can make a test fail.
 // A test is a line of the ACL that states an expected verdict, such as "test deny from org:kyoto-u to site:zurich tcp 443".
-func warnOfFailedTests(cmd *cobra.Command, p *paths) {
+func warnOfACL(cmd *cobra.Command, p *paths, added []ctl.Grant) {
 	ctx := cmd.Context()
 	policy, err := ctl.Policy.Do(ctx, p.client(), ctl.None{})
+	warnOfRenumbering(cmd.ErrOrStderr(), policy, added)
 	if err != nil || policy.Text == "" { // without a daemon, the next plan runs the tests
 		return
 	}

@@ -38,6 +38,13 @@ func checkRelease(t *target, args []string, roles core.Roles) (change, error) {
 		}
 	}
 	requests, effects := planRelease(granted, prefixes, roles)
+	policy, err := t.currentPolicy()
+	if err != nil {
+		return change{}, err
+	}
+	for _, warning := range staleRuleWarnings(linesOf(policy), prefixes) {
+		effects = append(effects, "WARNING: "+warning)
+	}
 	// If one of these gateways stops relaying, the preview also says which pairs of gateways depend on a relay.
 	relays := doctor.Relays(t.Status)
 	remainingRelays := slices.DeleteFunc(slices.Clone(relays), func(name string) bool {

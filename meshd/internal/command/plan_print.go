@@ -3,6 +3,7 @@ package command
 import (
 	"fmt"
 	"io"
+	"net/netip"
 	"slices"
 	"strings"
 
@@ -86,6 +87,11 @@ func (p *organisationPlan) describeRisks(t *target) {
 	for _, name := range p.planned.Readmitted {
 		p.Warnings = append(p.Warnings, name+" was revoked, and gets a new ticket; if the gateway is gone for good, delete it from the file")
 	}
+	var withdrawn []netip.Prefix
+	for _, g := range p.planned.Withdrawn {
+		withdrawn = append(withdrawn, g.Prefixes...)
+	}
+	p.Warnings = append(p.Warnings, staleRuleWarnings(strings.Split(p.request.Document.ACL, "\n"), withdrawn)...)
 	if len(p.planned.Misspelt) > 0 {
 		p.Warnings = append(p.Warnings, "a new deny rule closes nothing, because the mesh has no "+strings.Join(p.planned.Misspelt, ", "))
 	}
