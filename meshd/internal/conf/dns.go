@@ -14,7 +14,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
-// DNS is the key dns. The zero value publishes nothing and does not listen.
+// DNS is the key dns. The zero value stands for a missing key.
 type DNS struct {
 	Auto      bool             // listen on DNSPort of this host's addresses in the LANs and in the mesh
 	Listen    []netip.AddrPort // the addresses to listen on, if Auto is false

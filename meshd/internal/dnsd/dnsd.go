@@ -26,6 +26,13 @@ import (
 // interval is the time between two passes of the loop.
 const interval = 2 * time.Second
 
+// defaultInterval replaces interval without the key dns, so that an idle gateway stays idle.
+const defaultInterval = time.Minute
+
+// isDefault reports whether the configuration lacks the key dns. A gateway with an interface then answers as with
+// "listen: auto", so that a site that only asks needs no setting. It never binds port 53, and warns of no obstacle.
+func (s *Server) isDefault(c conf.DNS) bool { return s.link != "" && !c.Auto && !c.Explicit }
+
 // Mesh is the part of core.DNS that a Server uses.
 type Mesh interface {
 	Domain() string
@@ -108,12 +115,14 @@ func (s *Server) run(ctx context.Context) {
 	var c conf.DNS
 	for {
 		var hostChanged <-chan struct{} // so that a VRRP address has a listener as soon as it arrives
-		if c.Auto && s.link != "" {
+		if (c.Auto && s.link != "") || s.isDefault(c) {
 			hostChanged = s.mesh.HostChanged()
 		}
 		var nextPass <-chan time.Time
 		if c.Auto || len(c.Listen) > 0 || c.HostsFile != "" {
 			nextPass = time.After(interval)
+		} else if s.isDefault(c) {
+			nextPass = time.After(defaultInterval)
 		}
 		select {
 		case <-ctx.Done():
@@ -147,7 +156,11 @@ func (s *Server) apply(ctx context.Context, c conf.DNS, changed bool) {
 			s.published = names
 		}
 	}
-	found = append(found, s.listen(ctx, c)...)
+	if s.isDefault(c) {
+		s.listen(ctx, conf.DNS{Auto: true})
+	} else {
+		found = append(found, s.listen(ctx, c)...)
+	}
 	found = append(found, s.splitDNS(ctx, c)...)
 	before := s.Warnings()
 	for _, f := range found {
