@@ -32,7 +32,7 @@ func TestGatewayWhoseDiskWasFullDuringARecoveryStartsAgain(t *testing.T) {
 	withSecret(t, func(t *testing.T, w *world, secret core.Secret) {
 		disk := w.onADiskThatFills(2)
 		disk.full.Store(true)
-		w.mustRecover(0, core.RecoverRequest{Secret: secret, KeepIssuers: true}, "gw-site2") // meshd rotate authority
+		w.mustRecover(0, core.RecoverRequest{Secret: secret, KeepIssuers: true}) // meshd rotate authority
 		disk.full.Store(false)
 		w.until(3*time.Minute, "it follows", func() bool { return w.audited(2, core.EventCertified, "by gw-site0") })
 		time.Sleep(10 * time.Minute) // virtual

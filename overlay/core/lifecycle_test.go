@@ -997,22 +997,25 @@ func TestExpiredPeerLosesItsRoutesWhateverItSays(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		birth := time.Now()
-		w := newWorld(t, 3, overlaytest.Options{Link: overlaytest.Link{Delay: 5 * time.Millisecond}, Seed: 3})
+		w := newWorld(t, 2, overlaytest.Options{Link: overlaytest.Link{Delay: 5 * time.Millisecond}, Seed: 3})
 		defer w.stop()
-		// The others renew in time, and so late that their next renewal is not due when they start again: the slow
-		// clock below would reject those certificates. Gateway 2 is away.
-		w.sleepUntil(birth.Add(382 * day))
-		w.start(0)
-		w.start(1)
-		w.until(5*time.Minute, "renewal", func() bool { return peerStatus(w.meshes[0], "gw-site1").Generation == 2 })
+		// Gateway 2 gets a certificate that ends before the others renew: the slow clock below would reject their new ones.
+		w.lose(0)
+		issuer := w.config(0)
+		issuer.CertificateLifetime = 10 * day
+		var err error
+		w.meshes[0], err = core.Open(t.Context(), issuer)
+		w.must(err)
+		w.admit()
+		w.startAll(1)
 		// It comes back within the tolerance for clocks, with a clock that says that
 		// it is not yet time to renew.
-		const late = 396*day + 110*time.Minute
+		const late = 10*day + 110*time.Minute
 		w.sleepUntil(birth.Add(late))
 		w.start(0)
 		w.start(1)
 		cfg := w.config(2)
-		cfg.Now = func() time.Time { return time.Now().Add(382*day - late) }
+		cfg.Now = func() time.Time { return time.Now().Add(5*day - time.Hour - late) }
 		slow, err := core.Open(t.Context(), cfg)
 		if err != nil {
 			t.Fatal(err)
@@ -1029,7 +1032,7 @@ func TestExpiredPeerLosesItsRoutesWhateverItSays(t *testing.T) {
 			return true
 		}
 		w.until(20*time.Minute, "routes of the expired gateway are gone", gone)
-		if since := time.Since(birth); since < 396*day+2*time.Hour {
+		if since := time.Since(birth); since < 10*day+2*time.Hour {
 			t.Errorf("gone after %v, which is within the tolerance", since)
 		}
 		removed := false

@@ -284,6 +284,9 @@ func (m *Model) Health(gateway string) (plain, withPrefix Verdict) {
 	if gateway != m.Active(d.Site) {
 		withPrefix = MustNot
 	}
+	if m.missesMember(d) {
+		plain = Either
+	}
 	switch {
 	case d.down, d.absent, d.removed:
 		return MustNot, MustNot
@@ -307,6 +310,17 @@ func (m *Model) Health(gateway string) (plain, withPrefix Verdict) {
 		return MustNot, MustNot
 	}
 	return plain, withPrefix
+}
+
+// missesMember reports whether a member of a gateway's organisation may be out of reach, which fails "meshd health".
+func (m *Model) missesMember(d *daemon) bool {
+	for _, other := range m.daemons {
+		s := m.sites[other.Site.N]
+		if other != d && other.Site.Org() == d.Site.Org() && !other.removed && !s.revoked && (other.down || other.absent || s.cut) {
+			return true
+		}
+	}
+	return false
 }
 
 // Evaluator returns the meshd whose "policy test" must agree with the packets of a flow, or the empty string.

@@ -106,8 +106,9 @@ func healthCases() map[string]healthCase {
 		"a renewal is 15 days overdue": {change: overdue(15), says: "no issuer has renewed the certificate"},
 		"the other site is down":       {change: remote(core.PeerStatus{State: down}), says: "no gateway of another site answers"},
 		"a laptop is down":             {change: remote(core.PeerStatus{State: down, Intermittent: true}), healthy: true, says: "1 of 2"},
-		"a blocked tunnel":             {change: remote(core.PeerStatus{State: down, Blocked: true}), says: "gw-b: it answers probes, but WireGuard"},
-		"a one-way tunnel":             {change: remote(core.PeerStatus{State: down, OneWay: true}), says: "has no tunnel to this gateway"},
+		"a blocked tunnel": {change: remote(core.PeerStatus{State: down, Blocked: true}),
+			says: "gw-b: it answers probes, but WireGuard"},
+		"a one-way tunnel": {change: remote(core.PeerStatus{State: down, OneWay: true}), says: "has no tunnel to this gateway"},
 		"an untested tunnel": {
 			change: remote(core.PeerStatus{State: core.PeerUp, TxBytes: 148}), healthy: true,
 			says: "unknown: no WireGuard packet has arrived yet from gw-b",

@@ -19,7 +19,7 @@ import (
 
 const (
 	// CertificateLifetime is the default and the maximum for a gateway certificate: 13 months. Traffic therefore goes on for a year
-	// after the last issuer is lost. A shorter lifetime would hardly hinder a thief, because issuers renew expired certificates.
+	// after the last issuer is lost. A shorter lifetime would hardly hinder an attacker, because issuers renew expired certificates.
 	CertificateLifetime = 396 * 24 * time.Hour
 	// Backdate is how long before its signing a certificate becomes valid. Peers therefore accept a certificate at once
 	// if the issuer's clock is ahead by less than Backdate, as when the issuer takes local time for UTC.

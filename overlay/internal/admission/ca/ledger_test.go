@@ -199,12 +199,12 @@ func TestTombstoneIsPrunedOnlyWhenNoIssuerCanRenewItsMember(t *testing.T) {
 		prepare func(*founder)
 		kept    bool
 	}{
-		"after 13 months":                    {func(f *founder) { f.pass(57) }, true},
-		"after 15 months":                    {func(f *founder) { f.pass(65) }, false},
+		"after 25 months":                    {func(f *founder) { f.pass(109) }, true},
+		"after 27 months":                    {func(f *founder) { f.pass(117) }, false},
 		"after a jump of the clock by years": {func(f *founder) { f.now = f.now.Add(1000 * day); f.pass(1) }, true},
 		"with an issuer out of reach": {func(f *founder) {
 			f.ledger.members.merge(key{9}, &member{certFields: certFields{Gateway: "lost"}, Issued: 1, Until: f.now.Add(day).UTC()})
-			f.pass(65)
+			f.pass(117)
 			if raws, warnings := statetest.Must(f.SignRevocations(f.now)), f.Warnings(f.now); len(raws) != 1 || len(warnings) != 1 || !strings.Contains(warnings[0], "issuer lost") {
 				t.Errorf("with an issuer out of reach: %d revocations, want 1; warnings %q", len(raws), warnings)
 			}
@@ -223,6 +223,13 @@ func TestTombstoneIsPrunedOnlyWhenNoIssuerCanRenewItsMember(t *testing.T) {
 	}
 }
 
+func TestMemberIsNeverPruned(t *testing.T) {
+	f := newFounder(t)
+	f.redeem(f.mustTicket("two", "10.2.0.0/16"), newKeys())
+	f.pass(200)
+	f.mustRemove("two")
+}
+
 func TestWithdrawalOutlastsAPartitionBetweenIssuers(t *testing.T) {
 	f := newFounder(t)
 	_, chain := f.redeem(f.mustTicket("two", "10.2.0.0/16", "10.22.0.0/16"), newKeys())
@@ -238,11 +245,11 @@ func TestWithdrawalOutlastsAPartitionBetweenIssuers(t *testing.T) {
 	// The partition heals. The other issuer has renewed the member with the prefix until now.
 	otherIssuerValidFor(1000 * day)
 	f.ledger.members.merge(originOf(chain.Certificate), &member{Until: f.now.Add(1000 * day).UTC()})
-	if f.pass(52); !kept() {
+	if f.pass(104); !kept() {
 		t.Error("the withdrawal was pruned while a certificate with its prefix can be renewed")
 	}
 	if f.pass(13); kept() {
-		t.Error("the withdrawal is kept 15 months after the partition")
+		t.Error("the withdrawal is kept 27 months after the partition")
 	}
 }
 

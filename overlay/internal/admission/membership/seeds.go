@@ -9,6 +9,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/discovery"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // endpointsPerGateway is how many endpoints of another gateway a ticket names: one for each address family, as a rule.
@@ -79,7 +80,7 @@ func (s *Service) Awaited() []*record.Record {
 	tickets := i.Tickets()
 	return slices.DeleteFunc(append(s.registry.Members(), s.registry.Expired()...), func(r *record.Record) bool {
 		c := r.Chain.Certificate
-		replaces := func(t ca.TicketStatus) bool {
+		replaces := func(t meshtypes.TicketStatus) bool {
 			return t.Gateway == c.Gateway && t.Uses == 0 && s.self.Now().Before(t.Expiry) && t.ID != hex.EncodeToString(c.Ticket[:])
 		}
 		return r.ID == s.self.ID || s.peers.Alive(r.ID) || !s.registry.SameOrganisation(r) || !slices.ContainsFunc(tickets, replaces)

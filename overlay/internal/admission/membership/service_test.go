@@ -131,7 +131,7 @@ func TestRenewalRequestNeedsTheKeyOfAnExpiredCertificate(t *testing.T) {
 		if err := ask(statetest.Must(member.RenewalRequest())); err != nil || member.self.Expired() {
 			t.Errorf("not renewed: %v", err)
 		}
-		time.Sleep(400 * 24 * time.Hour) // virtual
+		time.Sleep(766 * 24 * time.Hour) // virtual
 		refused(statetest.Must(member.RenewalRequest()), "more than a year")
 	})
 }

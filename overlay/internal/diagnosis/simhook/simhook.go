@@ -10,6 +10,7 @@ import (
 	"context"
 	"crypto/ecdh"
 	"net"
+	"net/netip"
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/wgdev"
@@ -44,6 +45,8 @@ type Hooks struct {
 	Agree   func(*ecdh.PrivateKey, *ecdh.PublicKey) ([]byte, error)
 	// Shuffle orders the addresses of a name for a lookup that began at some time; nil means rand.Shuffle.
 	Shuffle func(began time.Time, n int, swap func(i, j int))
+	// OutsideResolver stands for the DNS servers that a host reaches without the mesh.
+	OutsideResolver func(ctx context.Context, host string) ([]netip.Addr, error)
 	// Debounce is reconcile.Config.Debounce.
 	Debounce time.Duration
 	// Settle is called between the steps that follow the restart of a peer, and may wait for the packets of the last step.

@@ -154,8 +154,8 @@ func (c *Certificate) AcceptedUntil() time.Time {
 	return c.NotAfter.Add(Tolerance)
 }
 
-// renewalAge is the longest time from NotBefore to the renewal. With a day of backdating, a gateway renews twice a month.
-const renewalAge = 31 * 24 * time.Hour / 2
+// renewalAge is the longest time from NotBefore to the renewal.
+const renewalAge = 15 * 24 * time.Hour
 
 // RenewalDue returns when the holder asks for the next certificate: at half of the lifetime, or at renewalAge if that is sooner.
 func (c *Certificate) RenewalDue() time.Time {

@@ -23,7 +23,9 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/path"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 const (
@@ -41,6 +43,7 @@ const allowLargeDatagrams = "let the modems and firewalls between the sites pass
 
 // Config has the dependencies of a Monitor.
 type Config struct {
+	Self        *state.Identity
 	Report      *telemetry.Reporter
 	Registry    peers.Reader
 	Revocations Revocations
@@ -69,6 +72,7 @@ type Monitor struct {
 	used     map[trust.GatewayID]time.Time // the time of the last packet to each watched peer
 	sessions map[trust.GatewayID]*session
 	tunnels  map[trust.GatewayID]tunnel
+	seeClone map[trust.GatewayID]struct{} // the peers that report a second machine with the keys of this gateway
 	rechecks map[trust.GatewayID]struct{} // the peers that runRechecks probes next
 }
 
@@ -81,6 +85,7 @@ func New(cfg Config) *Monitor {
 		used:       make(map[trust.GatewayID]time.Time),
 		sessions:   make(map[trust.GatewayID]*session),
 		tunnels:    make(map[trust.GatewayID]tunnel),
+		seeClone:   make(map[trust.GatewayID]struct{}),
 		rechecks:   make(map[trust.GatewayID]struct{}),
 	}
 }
@@ -147,6 +152,22 @@ func (m *Monitor) updateWarnings(id trust.GatewayID, p path.Path) {
 	m.cfg.Report.Scope(id.Short()).Warn(check.BlockedPath, text)
 	m.cfg.Report.Scope(id.Short()).Warn(check.DuplicateIdentity, duplicate)
 	m.cfg.Report.Scope(id.Short()).Warn(check.PeerDuplicate, peerDuplicate)
+	m.noteClone(id, duplicate)
+}
+
+// noteClone emits an event when the first peer reports a clone of this gateway. An empty warning ends the peer's report.
+func (m *Monitor) noteClone(id trust.GatewayID, warning string) {
+	m.mu.Lock()
+	first := warning != "" && len(m.seeClone) == 0
+	m.seeClone[id] = struct{}{}
+	if warning == "" {
+		delete(m.seeClone, id)
+	}
+	m.mu.Unlock()
+	if first {
+		c := m.cfg.Self.Certificate()
+		m.cfg.Report.Emit(meshtypes.Event{Kind: meshtypes.EventDuplicate, Gateway: c.Gateway, Site: c.Site, Text: warning})
+	}
 }
 
 // Run reads the counters of the device while peers are in use, until ctx ends.

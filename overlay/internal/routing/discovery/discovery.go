@@ -71,7 +71,9 @@ type Config struct {
 	Endpoints, Seeds         []netip.AddrPort                                             // as configured
 	EndpointNames, SeedNames []string                                                     // valid for ParseHostPort
 	LookupHost               func(ctx context.Context, host string) ([]netip.Addr, error) // nil: the host's resolver
-	Upstream                 func() []netip.AddrPort                                      // the configured DNS servers for public names; required on a managed host
+	OutsideResolver          func(ctx context.Context, host string) ([]netip.Addr, error) // nil outside simulations; see outside.go
+	// Upstream returns the configured DNS servers for public names. A managed host needs it.
+	Upstream func() []netip.AddrPort
 
 	Map meshtypes.PrefixMap // the 1:1 NAT between LAN prefixes and the prefixes that the mesh sees
 	// NewMapper is NewPortMapper, or nil without port mapping.
@@ -104,6 +106,9 @@ func New(cfg Config) *Service {
 	s.mapper = s.newMapper()
 	if cfg.LookupHost == nil && cfg.Host.Managed() { // Only the resolver of such a host can depend on the tunnel.
 		s.resolver.lookup = withFallback(systemLookup, s.outsideResolvers)
+	}
+	if cfg.OutsideResolver != nil {
+		s.resolver.lookup = withFallback(s.resolver.lookup, func(context.Context) []lookupFunc { return []lookupFunc{cfg.OutsideResolver} })
 	}
 	return s
 }

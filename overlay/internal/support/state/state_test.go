@@ -1,6 +1,7 @@
 package state_test
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"math/rand/v2"
@@ -47,12 +48,12 @@ func TestAdoptRefusesWhatIsNoRenewal(t *testing.T) {
 		}
 	}
 	store.Full.Store(true)
-	if err := adopt(gateway.Renew()); err == nil || self.Certificate().Generation != first.Certificate.Generation {
+	if err := adopt(gateway.Renew()); err != nil || self.Certificate().Generation != 2 {
 		t.Errorf("full disk: error %v, generation %d", err, self.Certificate().Generation)
 	}
 	store.Full.Store(false)
-	if err := adopt(gateway.Chain); err != nil || self.Certificate().Generation != 2 {
-		t.Errorf("renewal: error %v, generation %d", err, self.Certificate().Generation)
+	if err := self.Flush(); err != nil || !bytes.Equal(statetest.Must(store.Load(state.FileCertificate)), self.Certificate().Raw()) {
+		t.Errorf("the certificate is not stored once the disk has room: %v", err)
 	}
 }
 
