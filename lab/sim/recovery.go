@@ -63,7 +63,7 @@ func (b *bench) playHistory(ctx context.Context, h history.History) (result hist
 	return result
 }
 
-func findings(r history.Result) []string { return slices.Concat(r.Late, r.FalseUp) }
+func findings(r history.Result) []string { return slices.Concat(r.Late, r.FalseUp, r.WrongHealth) }
 
 // describe returns what is printed about one history. It shrinks a history that broke the promise.
 func (b *bench) describe(ctx context.Context, h history.History, r history.Result, o options) string {

@@ -1,9 +1,31 @@
 package overlaytest
 
-import "github.com/planetmesh/planetmesh/overlay/core"
+import (
+	"sync/atomic"
+	"syscall"
+
+	"github.com/planetmesh/planetmesh/overlay/core"
+)
 
 // disk is the persistent state of a gateway, which survives a stop or a crash.
-type disk struct{ store *core.MemStore }
+type disk struct {
+	store *core.MemStore
+	full  atomic.Bool
+}
+
+// fillable is a store that takes no file while full is set.
+type fillable struct {
+	*core.MemStore
+	full *atomic.Bool
+}
+
+// Save implements core.Store.
+func (s fillable) Save(name string, b []byte) error {
+	if s.full.Load() {
+		return syscall.ENOSPC
+	}
+	return s.MemStore.Save(name, b)
+}
 
 // open returns the store on the disk, and creates an empty store if there is none.
 func (d *disk) open() *core.MemStore {

@@ -60,7 +60,7 @@ func (g *Gateway) SetClock(offset time.Duration) { g.offset.Store(int64(offset))
 // config is what the gateway is started with.
 func (g *Gateway) config() core.Config {
 	c := core.Config{
-		Store: g.disk.open(), Device: core.DeviceNone, Port: core.DefaultPort,
+		Store: fillable{g.disk.open(), &g.disk.full}, Device: core.DeviceNone, Port: core.DefaultPort,
 		ListenPacket: g.host.ListenPacket, LocalAddrs: g.host.Addrs, Now: g.now, Routes: g.routes,
 		LookupHost: g.world.lookupFor(g),
 	}
@@ -111,6 +111,9 @@ func (g *Gateway) Start() error {
 		Reachable: func(peer trust.GatewayID, alive bool) {
 			run.report(func() { w.invariants.checkReachable(g, peer, alive) })
 		},
+	}
+	if outside := w.options.OutsideResolver; outside != nil {
+		hooks.OutsideResolver = func(ctx context.Context, host string) ([]netip.Addr, error) { return outside(ctx, g, host) }
 	}
 	w.addLargeHooks(hooks)
 	g.lied = false
@@ -176,6 +179,35 @@ func (g *Gateway) Enrol() error {
 	g.backup = nil
 	g.world.invariants.allowWithdrawals(g) // the new identity supersedes the old identity
 	return g.world.enrol(g)
+}
+
+// Replace is Enrol as with meshd replace: another issuer makes the ticket, and the new machine joins from the gateway's port.
+func (g *Gateway) Replace(issuer *Gateway) error {
+	ticket, err := issuer.mesh.Ticket(core.TicketRequest{Site: g.Site, Gateway: g.Name, Prefixes: g.Prefixes})
+	if err != nil {
+		return fmt.Errorf("ticket for %s: %w", g.Name, err)
+	}
+	g.disk.replace(nil)
+	g.backup = nil
+	g.world.invariants.allowWithdrawals(g)
+	return g.world.join(g, ticket, core.DefaultPort)
+}
+
+// BackUp makes the present state of the disk the one to which Restore returns.
+func (g *Gateway) BackUp() { g.backup = g.disk.open().Clone() }
+
+// FillDisk makes all writes of the gateway fail, or lets them succeed again.
+func (g *Gateway) FillDisk(full bool) { g.disk.full.Store(full) }
+
+// Clone starts a copy of the gateway's machine at an unused public address. The copy forwards no packets, and the World
+// does not check it. The caller closes it.
+func (g *Gateway) Clone(at netip.Addr) (*core.Mesh, error) {
+	host := g.world.network.Host(at)
+	c := g.config()
+	c.Store = g.disk.open().Clone()
+	c.ListenPacket = host.ListenPacket
+	c.LocalAddrs = host.Addrs
+	return core.Open(g.world.t.Context(), c)
 }
 
 // SetRoutes changes what the gateway announces, also for later starts; nil

@@ -49,6 +49,8 @@ type WorldOptions struct {
 	Configure func(g *Gateway, c *core.Config)
 	// LookupHost is the DNS resolver of each gateway, also during its join; nil means the resolver of this machine.
 	LookupHost func(ctx context.Context, g *Gateway, host string) ([]netip.Addr, error)
+	// OutsideResolver is the DNS server that each gateway asks if LookupHost fails; nil means none.
+	OutsideResolver func(ctx context.Context, g *Gateway, host string) ([]netip.Addr, error)
 	// Bound is how long views of connected gateways may differ after the last
 	// fault; zero means 60 s.
 	Bound time.Duration
@@ -355,11 +357,15 @@ func (w *World) enrol(g *Gateway) error {
 	if err != nil {
 		return fmt.Errorf("ticket for %s: %w", g.Name, err)
 	}
+	return w.join(g, ticket, 0)
+}
+
+// join redeems a ticket from a port of g's host; zero means any port.
+func (w *World) join(g *Gateway, ticket core.Ticket, port uint16) error {
 	ctx, cancel := context.WithTimeout(w.t.Context(), enrolTimeout)
 	defer cancel()
-	options := core.JoinOptions{ListenPacket: g.host.ListenPacket, Now: g.now, LookupHost: w.lookupFor(g)}
-	_, err = core.Join(ctx, g.disk.open(), ticket, options)
-	if err != nil {
+	options := core.JoinOptions{Port: port, ListenPacket: g.host.ListenPacket, Now: g.now, LookupHost: w.lookupFor(g)}
+	if _, err := core.Join(ctx, g.disk.open(), ticket, options); err != nil {
 		return fmt.Errorf("join %s: %w", g.Name, err)
 	}
 	return nil

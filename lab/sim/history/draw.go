@@ -15,7 +15,9 @@ type Limits struct {
 
 // Simulated returns the history of a seed for the simulator. The cost of a history grows with its duration and with the
 // square of its sites, so only some histories are long or have five sites.
-func Simulated(seed uint64) History {
+func Simulated(seed uint64) History { return withFirstYear(drawForSimulator(seed)) }
+
+func drawForSimulator(seed uint64) History {
 	switch {
 	case seed%50 == 0:
 		h := Draw(seed, Limits{Sites: 3, Longest: 7200})

@@ -14,6 +14,8 @@ type History struct {
 	Seed   uint64
 	Sites  []Site // the first site is the founder's: public, and a relay
 	Faults []Fault
+	// Mishaps happen one after the other, before the faults. Site 1 is the second issuer then.
+	Mishaps []Mishap `json:",omitempty"`
 	// Busy says that all sites send packets during the faults. Otherwise they begin when the last fault has ended.
 	Busy bool
 }
@@ -27,6 +29,8 @@ type Site struct {
 	Seeded  bool `json:",omitempty"`
 	Relay   bool `json:",omitempty"`
 	Metered bool `json:",omitempty"`
+	// ResolverBehindTunnel says that the resolver of the host needs the mesh, and that its upstream server does not.
+	ResolverBehindTunnel bool `json:",omitempty"`
 	// Unreachable is the number of further addresses that the gateway announces, and that no peer can reach.
 	Unreachable int `json:",omitempty"`
 	// NATTimeout is how long its NATs keep an idle mapping.
@@ -184,11 +188,16 @@ func (h History) renumbered(site int) bool {
 	return slices.ContainsFunc(h.Faults, func(f Fault) bool { return f.Site == site && f.Kind == NewAddress })
 }
 
-// Smaller returns the histories that lack one fault.
+// Smaller returns the histories that lack one fault or mishap.
 func (h History) Smaller() (smaller []History) {
 	for i := range h.Faults {
 		s := h
 		s.Faults = slices.Delete(slices.Clone(h.Faults), i, i+1)
+		smaller = append(smaller, s)
+	}
+	for i := range h.Mishaps {
+		s := h
+		s.Mishaps = slices.Delete(slices.Clone(h.Mishaps), i, i+1)
 		smaller = append(smaller, s)
 	}
 	return smaller
@@ -199,6 +208,9 @@ func (h History) String() string {
 	var b strings.Builder
 	for i, s := range h.Sites {
 		fmt.Fprintf(&b, "site %d: %+v\n", i, s)
+	}
+	for _, m := range h.Mishaps {
+		fmt.Fprintf(&b, "first: %+v\n", m)
 	}
 	for _, f := range h.Faults {
 		fmt.Fprintln(&b, f)

@@ -8,6 +8,7 @@ import (
 
 func TestSeedsDrawEveryKindAndRepeat(t *testing.T) {
 	drawn, accesses := make(map[Kind]bool), make(map[Access]bool)
+	mishaps := make(map[MishapKind]bool)
 	for seed := range uint64(100) {
 		h := Simulated(seed)
 		if !reflect.DeepEqual(h, Simulated(seed)) || len(h.Promised()) == 0 {
@@ -16,12 +17,15 @@ func TestSeedsDrawEveryKindAndRepeat(t *testing.T) {
 		for _, f := range h.Faults {
 			drawn[f.Kind] = true
 		}
+		for _, m := range h.Mishaps {
+			mishaps[m.Kind] = true
+		}
 		for _, s := range h.Sites {
 			accesses[s.Access] = true
 		}
 	}
-	if len(drawn) != 10 || len(accesses) != 5 {
-		t.Errorf("only %v and %v", drawn, accesses)
+	if len(drawn) != 10 || len(accesses) != 5 || len(mishaps) != 5 {
+		t.Errorf("only %v, %v and %v", drawn, accesses, mishaps)
 	}
 }
 

@@ -14,6 +14,8 @@ type Result struct {
 	Late []string `json:",omitempty"`
 	// FalseUp has a line for each gateway that reported a peer as up while no packets passed.
 	FalseUp []string `json:",omitempty"`
+	// WrongHealth has a line for each gateway whose health has not followed the state of the mesh.
+	WrongHealth []string `json:",omitempty"`
 	// Slowest and SlowestLonger are the longest times to reconnect among the pairs with Bound and with LongerBound.
 	Slowest, SlowestLonger time.Duration
 }

@@ -63,6 +63,9 @@ func Recover(t testing.TB, h history.History, log func(gateway string) *slog.Log
 	defer r.world.Stop()
 	r.world.StartAll()
 	r.world.MustConverge(Bound)
+	if !r.playMishaps() {
+		return r.judge.Result
+	}
 	end := h.End()
 	for now := 0; !r.judge.Done(); now++ {
 		r.applyFaults(now)
@@ -74,6 +77,7 @@ func Recover(t testing.TB, h history.History, log func(gateway string) *slog.Log
 			r.garbage.sometimes()
 		}
 	}
+	r.awaitHealth("after the last fault", func(int) bool { return false })
 	return r.judge.Result
 }
 
@@ -84,7 +88,7 @@ func (r *recovery) worldOptions(log func(gateway string) *slog.Logger) overlayte
 	o := overlaytest.WorldOptions{
 		Gateways: len(h.Sites), Behind: make(map[int][]overlaytest.NATOptions), Seed: h.Seed,
 		Network: overlaytest.Options{Link: overlaytest.Link{Delay: 20 * time.Millisecond}, Seed: h.Seed},
-		Carrier: overlaytest.WireGuard, Quiet: true, LookupHost: r.lookUp,
+		Carrier: overlaytest.WireGuard, Quiet: true, LookupHost: r.lookUp, OutsideResolver: r.lookUpOutside,
 		Configure: func(g *overlaytest.Gateway, c *core.Config) {
 			configure(h, g, c)
 			c.Logger = log(g.Name)
@@ -92,9 +96,6 @@ func (r *recovery) worldOptions(log func(gateway string) *slog.Logger) overlayte
 	}
 	for i, s := range h.Sites {
 		o.Behind[i] = natsOf(s)
-		if s.Relay {
-			o.Relays = append(o.Relays, i)
-		}
 	}
 	return o
 }
@@ -102,6 +103,7 @@ func (r *recovery) worldOptions(log func(gateway string) *slog.Logger) overlayte
 func configure(h history.History, g *overlaytest.Gateway, c *core.Config) {
 	s := h.Sites[g.Index]
 	c.Metered = s.Metered
+	c.Relaying.Off = !s.Relay // As in the tutorial, only the founder has the relay role.
 	for site, other := range h.Sites {
 		name := fmt.Sprintf("%s:%d", hostName(site), core.DefaultPort)
 		switch {
@@ -132,8 +134,16 @@ func natsOf(s history.Site) []overlaytest.NATOptions {
 	}[s.Access]
 }
 
-// lookUp is the resolver of a gateway. A query that is sent during a fault of the uplink times out.
+// lookUp is the resolver of a gateway's host. Names matter only while a tunnel is down, so a resolver behind a tunnel never answers.
 func (r *recovery) lookUp(ctx context.Context, g *overlaytest.Gateway, host string) ([]netip.Addr, error) {
+	if r.history.Sites[g.Index].ResolverBehindTunnel {
+		return nil, errors.Join(sleep.For(ctx, resolverTimeout), errors.New("the DNS server behind the tunnel does not answer"))
+	}
+	return r.lookUpOutside(ctx, g, host)
+}
+
+// lookUpOutside is the public DNS. A query that is sent during a fault of the uplink times out.
+func (r *recovery) lookUpOutside(ctx context.Context, g *overlaytest.Gateway, host string) ([]netip.Addr, error) {
 	r.mu.Lock()
 	addr, known := r.zone[host]
 	offline := r.offline[g.Index]

@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"math/rand/v2"
 	"os"
+	"slices"
 	"testing"
 	"testing/cryptotest"
 	"testing/synctest"
@@ -79,7 +80,7 @@ func TestRecovery(t *testing.T) {
 		mustWrite(t, *resultFile, r)
 		return
 	}
-	for _, line := range append(r.Late, r.FalseUp...) {
+	for _, line := range slices.Concat(r.Late, r.FalseUp, r.WrongHealth) {
 		t.Error(line)
 	}
 }
