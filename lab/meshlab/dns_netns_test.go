@@ -51,7 +51,7 @@ func TestNamesWithRealResolvers(t *testing.T) {
 	}
 	hostsFile := mustWrite(t, lab, "zurich", "hosts", "127.0.0.1 localhost\n192.168.10.7 files\n")
 	mustEnrol(t, lab, "zurich", "zurich", "192.168.10.0/24", recipe(t, "yaml\ndns:\n  hosts:")+"  hostsFile: "+hostsFile+"\n  server: 192.168.10.5\n")
-	mustEnrol(t, lab, "lima", "lima", "192.168.20.0/24", "dns: {listen: auto}\n")
+	mustEnrol(t, lab, "lima", "lima", "192.168.20.0/24", "")
 	mustEnrol(t, lab, "laptop", "laptop", "10.9.0.1/32", "device: netstack\nproxy: 1080\n")
 	dnsmasq := func(host, config string) *netlab.Process {
 		return start(host, "dnsmasq", "--no-daemon", "--no-resolv", "--no-hosts", "--stop-dns-rebind", "--bogus-priv", "--conf-file="+mustWrite(t, lab, host, "dnsmasq.conf", config))
