@@ -3,7 +3,6 @@
 package meshlab_test
 
 import (
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -41,7 +40,7 @@ func TestDeadHubIsReplacedByARestoreAndByATicket(t *testing.T) {
 		must(lab.Kill(hub))
 		<-lab.Process(hub).Done()
 		mustMeshd(t, lab, hub, "", "cleanup", "--state", lab.StateDir(hub))
-		must(os.RemoveAll(lab.StateDir(hub)))
+		mustRun(t, lab, hub, "rm", "-r", lab.StateDir(hub))
 		mustPrint(t, lab, issuer, "error: no other gateway answers", meshd+" health")
 	}
 	mustBeHealthy()
