@@ -57,6 +57,7 @@ func inPathWorld(t *testing.T, gateways int, test func(*testing.T, *pathWorld)) 
 		w.World = NewWorld(t, WorldOptions{
 			Gateways: gateways, Carrier: Model, Network: Options{Link: shortLink, Seed: 1},
 			Configure: func(g *Gateway, c *core.Config) {
+				c.Relaying.Off = g.Index == 1 || g.Index == 2 // They are the ends of the paths under test.
 				listen := c.ListenPacket
 				c.ListenPacket = func(ctx context.Context, port uint16) (net.PacketConn, error) {
 					conn, err := listen(ctx, port)

@@ -50,7 +50,7 @@ func (pe *peer) judgeBoot(boot trust.BootID, on via.Path, now time.Time) bootVer
 		r.homeUntil = now.Add(reclaimFor)
 		return bootAccepted
 	case boot != r.boot, now.Sub(r.since) > duplicateFor,
-		pe.bootProbeSent.Before(r.since) && current.lastReply.After(r.since): // The reply to an older probe has ended the burst.
+		pe.bootProbeSent.Before(r.since) && !current.lastReply.Before(r.since): // The reply to an older probe has ended the burst.
 		r.boot = boot
 		r.since = now
 		current.due = now
