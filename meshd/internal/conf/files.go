@@ -7,7 +7,7 @@ import (
 	"github.com/planetmesh/planetmesh/meshd/internal/serverconf"
 )
 
-// NamedFiles returns the files and directories that the configuration file of c names, also through a server.conf.
+// NamedFiles returns the files and directories that the configuration file of c names, also through an OpenVPN file.
 // Some of them may not exist yet.
 func NamedFiles(c *Config) ([]string, error) {
 	if c.File == "" {
@@ -23,8 +23,8 @@ func NamedFiles(c *Config) ([]string, error) {
 	}
 	paths := p.Paths
 	for _, o := range c.OpenVPN {
-		if o.InPlace() {
-			paths = append(paths, serverconf.Read(o.Server.Source).Files()...)
+		if original := o.Original(); original != nil {
+			paths = append(paths, serverconf.Read(original.Source).Files()...)
 		}
 	}
 	return paths, p.Err()
