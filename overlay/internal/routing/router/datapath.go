@@ -1,6 +1,7 @@
 package router
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 
@@ -57,6 +58,8 @@ func ChooseDatapath(cfg DatapathConfig) (Datapath, error) {
 		d.Kind = meshtypes.DatapathKernel
 		d.Why = "the kernel has WireGuard"
 		return d, nil
+	case inputerr.CodeOf(whyNotKernel) == inputerr.NFTables: // no other data path would start either
+		return d, whyNotKernel
 	case cfg.Want == meshtypes.DatapathKernel:
 		return d, inputerr.KernelDatapath.Errorf("datapath kernel: %w", whyNotKernel)
 	}
@@ -94,7 +97,7 @@ func addKernelInterface(cfg DatapathConfig) (found bool, err error) {
 	}
 	// The kernel's WireGuard shares the gateway's UDP port through nftables rules, which this kernel must support.
 	if err := fw.CanSharePort(cfg.Interface); err != nil {
-		return false, errors.Join(err, hostnet.RemoveWireGuard(cfg.Interface, cfg.Owner))
+		return false, errors.Join(cmp.Or(CheckFirewall(cfg.Interface), err), hostnet.RemoveWireGuard(cfg.Interface, cfg.Owner))
 	}
 	return false, nil
 }
