@@ -12,8 +12,8 @@ import (
 	"sync"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/system/agekey"
 	"github.com/planetmesh/planetmesh/internal/system/outfile"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/components/backup"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/draft"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
@@ -85,7 +85,7 @@ func backupKey(c Console) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	key, generated, err := backup.RecipientOf(file)
+	key, generated, err := agekey.RecipientOf(file)
 	if generated {
 		c.Warn(generatedKeyWarning(file))
 	}
