@@ -518,7 +518,7 @@ suites:
     needs: bird ip nft ping vtysh
     run: go test -tags 'integration routing' -count=1 -v -timeout 30m -run RealRoutingDaemons ./lab/meshlab
 
-  - name: e2e-routers
+  - name: e2e-migrate-routers
     tier: heavy
     help: three routers with the real OpenVPN and FRR move to meshd and back, by the commands of their guide; root, Debian, minutes
     about: meshd overlay/openvpn lab/meshlab docs/migrate-routers.md
