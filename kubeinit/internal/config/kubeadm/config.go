@@ -79,6 +79,8 @@ type Cluster struct {
 	WorkerLatency Latency
 	// APIServer has additional flags for the API servers. With nil, a running API server keeps its flags.
 	APIServer []Flag
+	// LimitAnonymous gives the API servers AnonymousFile, unless the administrator configures their authentication.
+	LimitAnonymous bool
 	// Encryption is the path, on control planes, of the file with the keys that encrypt Secrets. If it is empty, a
 	// running API server keeps its setting.
 	Encryption string
@@ -175,22 +177,24 @@ type Discovery struct {
 	Client KeyPair
 }
 
-// Kubeconfig returns the discovery file, which tells kubeadm how to connect to the cluster. Its only secret is d.Client.
+// Kubeconfig returns the discovery file, which tells kubeadm how to connect to the cluster. It has d.Client or d.Token,
+// because kubeadm asks for cluster-info until the API server knows the client (discovery/file, ValidateConfigInfo).
 func (d Discovery) Kubeconfig(c Cluster) ([]byte, error) {
-	k := kubeconfig{APIVersion: "v1", Kind: "Config", Clusters: []namedCluster{{Cluster: clusterAccess{
-		Server: "https://" + c.Endpoint, CertificateAuthorityData: base64.StdEncoding.EncodeToString(d.CA),
-	}}}}
+	const name = "join"
+	user := map[string]string{"token": d.Token.Secret()}
 	if len(d.Client.Key) > 0 {
-		const name = "join"
-		k.Clusters[0].Name = name
-		k.CurrentContext = name
-		k.Contexts = []namedContext{{name, map[string]string{"cluster": name, "user": name}}}
-		k.Users = []namedUser{{name, map[string]string{
+		user = map[string]string{
 			"client-certificate-data": base64.StdEncoding.EncodeToString(d.Client.Certificate),
 			"client-key-data":         base64.StdEncoding.EncodeToString(d.Client.Key),
-		}}}
+		}
 	}
-	return documents(k)
+	access := clusterAccess{Server: "https://" + c.Endpoint, CertificateAuthorityData: base64.StdEncoding.EncodeToString(d.CA)}
+	return documents(kubeconfig{
+		APIVersion: "v1", Kind: "Config", CurrentContext: name,
+		Clusters: []namedCluster{{Name: name, Cluster: access}},
+		Contexts: []namedContext{{name, map[string]string{"cluster": name, "user": name}}},
+		Users:    []namedUser{{name, user}},
+	})
 }
 
 // Join returns the configuration of "kubeadm join" for a control plane or a

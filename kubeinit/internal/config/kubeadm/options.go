@@ -83,6 +83,9 @@ func (c Cluster) componentFlags(comp Component) []Flag {
 			out = append(out, Flag{"default-not-ready-toleration-seconds", seconds}, Flag{"default-unreachable-toleration-seconds", seconds})
 		}
 		out = append(out, c.APIServer...)
+		if c.LimitAnonymous && !configuresAuthentication(c.APIServer) {
+			out = append(out, anonymousFlag)
+		}
 		if c.Encryption != "" {
 			out = append(out, Flag{encryptionFlag, c.Encryption}, Flag{encryptionFlag + "-automatic-reload", "true"})
 		}
@@ -91,6 +94,26 @@ func (c Cluster) componentFlags(comp Component) []Flag {
 }
 
 const encryptionFlag = "encryption-provider-config"
+
+// AnonymousFile is where each control plane must have AnonymousConfig for Cluster.LimitAnonymous.
+const AnonymousFile = OptionDir + "/anonymous.yaml"
+
+// AnonymousConfig admits clients without credentials only to the endpoints that probes and load balancers need.
+const AnonymousConfig = header + `apiVersion: apiserver.config.k8s.io/v1
+kind: AuthenticationConfiguration
+anonymous:
+  enabled: true
+  conditions: [{path: /healthz}, {path: /livez}, {path: /readyz}]
+`
+
+var anonymousFlag = Flag{"authentication-config", AnonymousFile}
+
+// configuresAuthentication reports whether the administrator has set a flag beside which an API server refuses anonymousFlag.
+func configuresAuthentication(flags []Flag) bool {
+	return slices.ContainsFunc(flags, func(f Flag) bool {
+		return f.Name == anonymousFlag.Name || f.Name == "anonymous-auth" || strings.HasPrefix(f.Name, "oidc-")
+	})
+}
 
 // managesFlag reports whether kubeinit manages a flag of a component. kubeinit manages a flag only if the corresponding
 // field of c is set. Any other flag keeps the value that it has in the running cluster.
@@ -121,7 +144,12 @@ func (c Cluster) amendFlags(comp Component, have []Flag, defaults map[string]str
 			want = append(want, Flag{name, value})
 		}
 	}
-	amended := slices.DeleteFunc(slices.Clone(have), func(f Flag) bool { return c.managesFlag(comp, f.Name) })
+	amended := slices.DeleteFunc(slices.Clone(have), func(f Flag) bool {
+		return c.managesFlag(comp, f.Name) || (c.LimitAnonymous && f == anonymousFlag)
+	})
+	if configuresAuthentication(amended) { // by hand, in the running cluster
+		want = slices.DeleteFunc(want, func(f Flag) bool { return f == anonymousFlag })
+	}
 	amended = append(amended, want...)
 	// Report one difference for each name, although a name may occur several times.
 	var diffs []Difference

@@ -123,3 +123,20 @@ func TestManifestOfOthersIsLeftAlone(t *testing.T) {
 		}
 	}
 }
+
+func TestAnonymousClientsAreLimitedUnlessTheAdministratorConfiguresAuthentication(t *testing.T) {
+	oidc, own := Flag{"oidc-client-id", "k"}, Flag{"authentication-config", "/own.yaml"}
+	for name, tt := range map[string]struct{ inventory, running, want []Flag }{
+		"a cluster without the limit": {want: []Flag{anonymousFlag}},
+		"a cluster with the limit":    {running: []Flag{anonymousFlag}, want: []Flag{anonymousFlag}},
+		"OIDC enters the inventory":   {inventory: []Flag{oidc}, running: []Flag{anonymousFlag}, want: []Flag{oidc}},
+		"OIDC leaves the inventory":   {inventory: []Flag{}, running: []Flag{oidc}, want: []Flag{anonymousFlag}},
+		"OIDC by hand":                {running: []Flag{oidc}, want: []Flag{oidc}},
+		"a file by hand":              {running: []Flag{own}, want: []Flag{own}},
+	} {
+		c := Cluster{LimitAnonymous: true, APIServer: tt.inventory}
+		if got, _ := c.amendFlags(APIServer, tt.running, nil); !slices.Equal(got, tt.want) {
+			t.Errorf("%s: got %v, want %v", name, got, tt.want)
+		}
+	}
+}

@@ -139,7 +139,7 @@ func FuzzAuthority(f *testing.F) {
 	})
 }
 
-// The file names the cluster's address and authority, and holds no secret.
+// The file names the cluster's address and authority, and has the token, but not the certificate key.
 func TestKubeconfigOfWhoJoins(t *testing.T) {
 	crt := newCA(t, true)
 	text, err := Discovery{Token: token, CA: crt, Key: key}.Kubeconfig(minimal())
@@ -151,11 +151,11 @@ func TestKubeconfigOfWhoJoins(t *testing.T) {
 		t.Fatal(err)
 	}
 	got, err := base64.StdEncoding.DecodeString(k.Clusters[0].Cluster.CertificateAuthorityData)
-	if err != nil || !bytes.Equal(got, crt) || k.Clusters[0].Cluster.Server != "https://api.p:6443" || k.Clusters[0].Name != "" {
+	if err != nil || !bytes.Equal(got, crt) || k.Clusters[0].Cluster.Server != "https://api.p:6443" {
 		t.Errorf("%v\n%s", err, text)
 	}
-	if strings.Contains(string(text), token.ID()) || strings.Contains(string(text), key.Secret()) {
-		t.Errorf("a secret in\n%s", text)
+	if k.Users[0].User["token"] != token.Secret() || strings.Contains(string(text), key.Secret()) {
+		t.Errorf("wrong secrets in\n%s", text)
 	}
 }
 

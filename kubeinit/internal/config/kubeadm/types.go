@@ -116,8 +116,7 @@ type fileDiscovery struct {
 	KubeConfigPath string `yaml:"kubeConfigPath"`
 }
 
-// kubeconfig has the form of kubeadm's cluster-info: one unnamed cluster and no context, because a context requires
-// a user.
+// kubeconfig is the discovery file of kubeadm join.
 type kubeconfig struct {
 	APIVersion string         `yaml:"apiVersion"`
 	Kind       string         `yaml:"kind"`

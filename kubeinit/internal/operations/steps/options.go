@@ -47,9 +47,12 @@ func (b *Builder) options() {
 		contents[files[name]] = text
 	}
 	b.cluster.APIServer = kubeadm.Flags(settings.APIServer, files)
+	b.cluster.LimitAnonymous = true
 	b.cluster.Kubelet = settings.Kubelet
 	b.encryption()
 	for _, h := range b.in.Inventory.With(inventory.ControlPlane) {
+		anonymous := action.File{Path: kubeadm.AnonymousFile, Content: []byte(kubeadm.AnonymousConfig)}
+		b.steps.Add(phase.Decide, h.Name, path.Base(anonymous.Path), anonymous, hostPrepared(h.Name)...)
 		for _, file := range slices.Sorted(maps.Keys(contents)) {
 			write := action.File{Path: file, Content: contents[file], Secret: true}
 			b.steps.Add(phase.Decide, h.Name, path.Base(file), write, hostPrepared(h.Name)...)
