@@ -139,7 +139,7 @@ func (s State) IssuerProblems() []Problem {
 		if foundedByKubeinit && allMembersInspected {
 			p.Fix += "; without that file, " + refoundHint(s.seen)
 		}
-	case len(issuers) == 1 && len(s.inv.Members()) > 1 && foundedByKubeinit:
+	case len(issuers) == 1 && len(issuerHosts(s.inv)) > 1 && foundedByKubeinit:
 		p.Text = issuers[0] + " is the only running issuer of the mesh"
 	default:
 		return s.singleSiteProblems()
@@ -147,7 +147,7 @@ func (s State) IssuerProblems() []Problem {
 	return []Problem{p}
 }
 
-// singleSiteProblems warns if all issuers of kubeinit's own mesh are in one site, although the mesh has another site.
+// singleSiteProblems warns if all issuers of kubeinit's own mesh are in one site, although another site has a control plane.
 func (s State) singleSiteProblems() []Problem {
 	issuers := s.Issuers()
 	if s.Name() == "" || len(issuers) == 0 || s.inv.Host(issuers[0]) == nil {
@@ -155,15 +155,15 @@ func (s State) singleSiteProblems() []Problem {
 	}
 	site := s.inv.Host(issuers[0]).Site
 	elsewhere := func(name string) bool { return s.inv.Host(name) == nil || s.inv.Host(name).Site != site }
-	// candidate is the index of the first member in another site, which the fix proposes as an issuer.
-	candidate := slices.IndexFunc(s.inv.Members(), func(h *inventory.Host) bool { return h.Site != site })
+	// candidate is the index of the first control plane in another site, which the fix proposes as an issuer.
+	candidate := slices.IndexFunc(issuerHosts(s.inv), func(h *inventory.Host) bool { return h.Site != site })
 	if candidate < 0 || slices.ContainsFunc(issuers, elsewhere) {
 		return nil
 	}
 	return []Problem{{
 		ID:   check.MeshIssuer,
 		Text: "all running issuers of the mesh are in site " + site,
-		Fix:  "on the host with the root CA key: meshd issuer add " + s.inv.Members()[candidate].Name + "   # or another host that you trust",
+		Fix:  "on the host with the root CA key: meshd issuer add " + issuerHosts(s.inv)[candidate].Name + "   # or another host that you trust",
 	}}
 }
 

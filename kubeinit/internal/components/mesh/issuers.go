@@ -1,6 +1,7 @@
 package mesh
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -19,9 +20,8 @@ import (
 // still renewed when the founder or its site is lost. It returns "" if no further issuer is needed, and for other meshes,
 // whose owners choose their issuers.
 //
-// A host in another site than the founder's is preferred, and then a control plane: an issuer can admit and revoke any member,
-// and control planes are trusted with the cluster anyway. If the founder's site has a second issuer already, only a control
-// plane in another site becomes a third issuer.
+// Only a control plane is chosen: an issuer can admit and revoke any member, and control planes are trusted with the cluster
+// anyway. One in another site than the founder's is preferred, and becomes a third issuer if the founder's site has two.
 func secondIssuer(inv *inventory.Inventory, states []*hostState, founder *hostState) string {
 	if hasGateways(inv) {
 		return ""
@@ -31,32 +31,32 @@ func secondIssuer(inv *inventory.Inventory, states []*hostState, founder *hostSt
 	if founder.status != nil && (founder.status.Mesh.Name != inv.Cluster.Name || founder.knowsAbsentIssuer(inv, states)) {
 		return ""
 	}
-	// The candidate with the highest rank wins, if it has at least minRank. Another site counts more than a control plane.
-	const controlPlane, otherSite = 1, 2 // what each property adds to the rank of a host
-	best, bestRank := "", -1
-	minRank := 0
+	near, far := "", "" // the first candidates in the founder's site and in another site
+	hasSecond := false
 	for _, hs := range states {
-		rank := 0
-		if hs.host.Is(inventory.ControlPlane) {
-			rank += controlPlane
-		}
-		if hs.host.Site != founder.host.Site {
-			rank += otherSite
-		}
+		otherSite := hs.host.Site != founder.host.Site
 		switch {
 		case hs == founder: // not a candidate
-		case hs.issuer && rank >= otherSite: // another site has an issuer already
+		case hs.issuer && otherSite && hs.host.IsControlPlane():
 			return ""
-		case hs.issuer: // the founder's site has a second issuer
-			minRank = otherSite + controlPlane
-		case rank > bestRank:
-			best, bestRank = hs.host.Name, rank
+		case !hs.host.IsControlPlane(): // a worker that is an issuer does not replace a control plane
+		case hs.issuer:
+			hasSecond = true
+		case otherSite:
+			far = cmp.Or(far, hs.host.Name)
+		default:
+			near = cmp.Or(near, hs.host.Name)
 		}
 	}
-	if bestRank < minRank {
-		return ""
+	if hasSecond {
+		return far
 	}
-	return best
+	return cmp.Or(far, near)
+}
+
+// issuerHosts returns the members that kubeinit may make issuers.
+func issuerHosts(inv *inventory.Inventory) []*inventory.Host {
+	return slices.DeleteFunc(inv.Members(), func(h *inventory.Host) bool { return !h.IsControlPlane() })
 }
 
 // knowsAbsentIssuer reports whether this host's meshd knows an issuer that is in the inventory, and that this run has not inspected.

@@ -51,11 +51,16 @@ func TestIssuersShareNoSiteIfAnotherSiteExists(t *testing.T) {
 		s := randomMesh(rand.New(rand.NewPCG(seed, 0)))
 		s.appoint(secondIssuer(s.inv, s.seen, s.seen[0]))
 		issuers := s.Issuers()
-		if len(issuers) != 2 || secondIssuer(s.inv, s.seen, s.seen[0]) != "" || len(s.IssuerProblems()) > 0 {
+		planes := s.inv.With(inventory.ControlPlane)
+		isWorker := func(name string) bool { return !s.inv.Host(name).IsControlPlane() }
+		if slices.ContainsFunc(issuers, isWorker) {
+			t.Errorf("seed %d: a worker is among %q", seed, issuers)
+		}
+		if len(issuers) != min(2, len(planes)) || secondIssuer(s.inv, s.seen, s.seen[0]) != "" || len(s.IssuerProblems()) > 0 {
 			t.Fatalf("seed %d: issuers %q, problems %v", seed, issuers, s.IssuerProblems())
 		}
 		site := s.inv.Hosts[0].Site
-		otherSite := slices.ContainsFunc(s.inv.Hosts, func(h inventory.Host) bool { return h.Site != site })
+		otherSite := slices.ContainsFunc(planes, func(h *inventory.Host) bool { return h.Site != site })
 		if otherSite && s.inv.Host(issuers[1]).Site == site {
 			t.Errorf("seed %d: %q share site %s", seed, issuers, site)
 		}
@@ -66,9 +71,9 @@ func TestOnlyAControlPlaneBecomesAThirdIssuer(t *testing.T) {
 	for seed := range uint64(300) {
 		s := randomMesh(rand.New(rand.NewPCG(seed, 0)))
 		site := s.inv.Hosts[0].Site
-		s.inv.Hosts[1].Site = site
+		s.inv.Hosts[1].Site, s.inv.Hosts[1].Roles = site, []inventory.Role{inventory.ControlPlane}
 		s.appoint("h1")
-		otherSite := slices.ContainsFunc(s.inv.Hosts, func(h inventory.Host) bool { return h.Site != site })
+		otherSite := slices.ContainsFunc(s.inv.Hosts, func(h inventory.Host) bool { return h.Site != site && h.IsControlPlane() })
 		if warns := len(s.IssuerProblems()) > 0; warns != otherSite {
 			t.Errorf("seed %d: problems %v", seed, s.IssuerProblems())
 		}

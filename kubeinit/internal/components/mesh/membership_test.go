@@ -434,10 +434,10 @@ func TestMeshIsFoundedAgainWithoutItsIssuer(t *testing.T) {
 	c := newCloud(t)
 	c.mustJoin()
 	state := Inspect(t.Context(), c.inv, c.hosts)
-	if p := state.Problems(state.Expiry().Add(-2 * expiryNotice)); len(p) != 1 || p[0].Error {
-		t.Errorf("with one issuer: %v", p)
+	if p := state.Problems(state.Expiry().Add(-2 * expiryNotice)); len(p) != 0 {
+		t.Errorf("with one control plane: %v", p)
 	}
-	if p := state.Problems(state.Expiry().Add(-time.Hour)); len(p) != 4 || !p[3].Error {
+	if p := state.Problems(state.Expiry().Add(-time.Hour)); len(p) != 3 || !p[2].Error {
 		t.Errorf("before the expiry: %v", p)
 	}
 	if losses := state.Losses([]string{"a"}); !strings.Contains(fmt.Sprint(losses), "no other issuer") {

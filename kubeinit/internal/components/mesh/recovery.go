@@ -33,7 +33,7 @@ const (
 // that loss is proven. A control plane is preferred.
 func (s State) NewRootHost() string {
 	issuers := s.Issuers()
-	enoughIssuers := len(issuers) >= min(2, len(s.inv.Members()))
+	enoughIssuers := len(issuers) >= min(2, len(issuerHosts(s.inv)))
 	if s.Name() == "" || enoughIssuers || checkSameMesh(s.seen) != nil {
 		return ""
 	}
