@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -174,8 +175,13 @@ func (c *coordinator) startAgent(ctx context.Context, i int, h host.Host) {
 		r.NoAgent = true
 		return
 	}
+	var meshInterface string // a new member has no filter yet, and its ports must not answer in the provider's LAN
+	if r.Facts != nil && r.Facts.Mesh != nil && slices.Contains(c.inv.Members(), spec) {
+		meshInterface = r.Facts.Mesh.Interface
+	}
 	a, err := c.agents.Start(ctx, h, c.options.Agent(r.Name), spec.NodeIP, probe.Setup{
 		Self: uint16(i), Addr: spec.NodeIP, ProbePort: c.options.ProbePort, Ports: firewall.ListenPorts(c.inv, spec), FsyncDir: c.options.FsyncDir,
+		Interface: meshInterface,
 	})
 	if err != nil {
 		r.AgentError = plain(err.Error())

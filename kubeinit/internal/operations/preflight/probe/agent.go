@@ -9,6 +9,7 @@ import (
 	"net/netip"
 	"slices"
 	"sync"
+	"syscall"
 	"time"
 )
 
@@ -170,7 +171,7 @@ func (a *agent) setup(ctx context.Context, s *Setup) (*Ready, error) {
 // inspect opens the TCP ports, and checks the address, the clock and the disk of the host.
 func (a *agent) inspect(ctx context.Context, s *Setup, r *Ready) {
 	for _, port := range s.Ports {
-		a.open(ctx, port, r)
+		a.open(ctx, s.Interface, port, r)
 	}
 	r.Duplicates = findDuplicates(ctx, s.Addr)
 	ahead, err := clockAhead(ctx)
@@ -181,9 +182,17 @@ func (a *agent) inspect(ctx context.Context, s *Setup, r *Ready) {
 	}
 }
 
-// open listens on a TCP port, and records the outcome in r.
-func (a *agent) open(ctx context.Context, port uint16, r *Ready) {
-	l, err := new(net.ListenConfig).Listen(ctx, "tcp", netip.AddrPortFrom(a.addr, port).String())
+// open listens on a TCP port, only on the interface device if that is not empty, and records the outcome in r.
+func (a *agent) open(ctx context.Context, device string, port uint16, r *Ready) {
+	var lc net.ListenConfig
+	if device != "" {
+		lc.Control = func(_, _ string, raw syscall.RawConn) error {
+			var err error
+			control := raw.Control(func(fd uintptr) { err = bindToDevice(int(fd), device) })
+			return errors.Join(control, err)
+		}
+	}
+	l, err := lc.Listen(ctx, "tcp", netip.AddrPortFrom(a.addr, port).String())
 	switch {
 	case isInUse(err):
 		r.Busy = append(r.Busy, port)

@@ -377,3 +377,12 @@ func TestHelloThatTimesOutIsNotForeign(t *testing.T) {
 		t.Errorf("got %s, want %s", state, PortSilent)
 	}
 }
+
+func TestPortStaysClosedIfItCannotBeBoundToItsInterface(t *testing.T) {
+	var r Ready
+	a := &agent{addr: netip.MustParseAddr("127.0.0.1")}
+	a.open(t.Context(), "missing0", 0, &r)
+	if len(r.Listening) > 0 || len(r.Failed) != 1 {
+		t.Errorf("got %+v", r)
+	}
+}

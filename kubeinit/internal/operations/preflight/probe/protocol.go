@@ -60,6 +60,8 @@ type Setup struct {
 	Addr      netip.Addr `json:"addr"` // node address
 	ProbePort uint16     `json:"probePort"`
 	Ports     []uint16   `json:"ports"` // TCP
+	// Interface, unless it is empty, is the only interface on which Ports answer.
+	Interface string `json:"interface,omitempty"`
 	// FsyncDir is the directory in which the agent measures the latency of the disk. Empty means no measurement.
 	FsyncDir string `json:"fsyncDir,omitempty"`
 	// Pods says that Addr is an address in the node's pod range, and not the node address. No interface has to have that

@@ -75,3 +75,5 @@ func pathMTU(addr netip.AddrPort) (mtu int, err error) {
 }
 
 func fdatasync(fd int) error { return unix.Fdatasync(fd) }
+
+func bindToDevice(fd int, name string) error { return unix.BindToDevice(fd, name) }

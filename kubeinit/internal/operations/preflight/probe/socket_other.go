@@ -23,3 +23,5 @@ func pathMTU(netip.AddrPort) (int, error) { return 0, errors.ErrUnsupported }
 func findDuplicates(context.Context, netip.Addr) []string { return nil }
 
 func fdatasync(int) error { return errors.ErrUnsupported }
+
+func bindToDevice(int, string) error { return errors.ErrUnsupported }
