@@ -240,7 +240,7 @@ func TestDocumentBindsNewMembersAndLocalRules(t *testing.T) {
 			w.t.Errorf("domains %v without imports, and %v with imports", imported, now)
 		}
 		late := w.letIn(first, "kyoto-late", "", "10.20.4.0/24")
-		if p := w.meshes[late].Trust().Policy(); p.Missing == "" || len(p.Signers) != 1 {
+		if p := w.meshes[late].Trust().Policy(); p.Missing != "" || !p.DefaultDeny || len(p.Signers) != 1 {
 			w.t.Errorf("before its first packet, a new member has %+v", p)
 		}
 		w.follow("", late)

@@ -157,6 +157,7 @@ func (m *Mesh) applyFirstState(ctx context.Context, previous *takeoverState) err
 	}
 	m.registry.Restore() // passes the stored records of the peers to the components
 	m.db.Pins.Limit(m.cfg.PolicySigners, m.cfg.Strict, m.db.Signers.Own().HasDocument(), m.registry)
+	m.acl.AcceptJoinPolicy()
 	// Save only if necessary, because each write delays the next write, which stores the first peers.
 	if m.registry.ExpiredWhileOff() {
 		m.saver.Dirty.Fire()

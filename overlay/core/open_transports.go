@@ -143,6 +143,7 @@ func (m *Mesh) buildMembership(e events) (err error) {
 		Self:       m.self,
 		Report:     m.report,
 		Registry:   m.registry,
+		Policies:   m.db.Policies,
 		Prober:     m.prober,
 		Streams:    m.streams,
 		Membership: m.membership,

@@ -1,6 +1,8 @@
 package core_test
 
 import (
+	"errors"
+	"io/fs"
 	"net/netip"
 	"testing"
 	"testing/synctest"
@@ -8,6 +10,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 	"github.com/planetmesh/planetmesh/overlay/core"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 	"github.com/planetmesh/planetmesh/overlay/overlaytest"
 )
 
@@ -46,6 +49,77 @@ func TestGatewayThatJoinedBeforeThePolicyLetsNobodyInUntilItHasIt(t *testing.T) 
 			if w.admits(late, kyoto) {
 				t.Errorf("joined before the policy %v: warnings %q", joinsFirst, w.meshes[late].Status().Warnings)
 			}
+		})
+	}
+}
+
+func TestJoinBringsThePolicy(t *testing.T) {
+	t.Parallel()
+	const text = "deny from any to any tcp 23"
+	permanent, leaf := core.TicketRequest{Site: "late"}, ciTicket(2, "10.200.0.0/24")
+	leaf.Leaf = true
+	for name, tt := range map[string]struct {
+		ticket                    core.TicketRequest
+		forwarded, forged, absent bool
+		signers                   []core.GatewayID
+		refused                   bool
+	}{
+		"permanent":         {ticket: permanent},
+		"ephemeral":         {ticket: ciTicket(2, "10.200.0.0/24")},
+		"leaf":              {ticket: leaf},
+		"forwarded":         {ticket: permanent, forwarded: true},
+		"reply without one": {ticket: permanent, absent: true},
+		"wrong signature":   {ticket: permanent, forged: true, refused: true},
+		"unlisted signer":   {ticket: permanent, signers: []core.GatewayID{{1}}, refused: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				w := newWorld(t, 2, overlaytest.Options{Link: overlaytest.Link{Delay: 5 * time.Millisecond}})
+				defer w.stop()
+				late, seed := w.oneMore(), 0
+				if tt.forwarded {
+					seed = 1
+					w.network.Cut(underlay(late), underlay(0))
+				}
+				w.lose(0)
+				ticket := w.through(tt.ticket, endpoint(seed))
+				w.start(0)
+				w.start(1)
+				time.Sleep(time.Minute) // virtual
+				w.mustPolice(0, text)
+				store := w.stores[late]
+				_, err := w.join(late, store, ticket)
+				w.must(err)
+				raw, err := store.Load(state.FileJoinPolicy)
+				w.must(err)
+				if tt.forged {
+					raw[len(raw)-1] ^= 1
+					w.must(store.Save(state.FileJoinPolicy, raw))
+				}
+				if tt.absent {
+					w.must(store.Delete(state.FileJoinPolicy))
+				}
+
+				w.network.Partition([]netip.Addr{underlay(late)}) // so that no policy can be fetched
+				cfg := w.config(late)
+				cfg.PolicySigners = tt.signers
+				w.meshes[late], err = core.Open(t.Context(), cfg)
+				w.must(err)
+				want := !tt.refused && !tt.absent
+				if p := w.meshes[late].Trust().Policy(); (p.Text == text) != want || (p.Missing == "") != want {
+					t.Errorf("the policy is %+v; want it in effect: %v", p, want)
+				}
+				if got := count(w.meshes[late], "policy.refused"); (got > 0) != tt.refused {
+					t.Errorf("%d policies are refused", got)
+				}
+				if _, err := store.Load(state.FileJoinPolicy); !errors.Is(err, fs.ErrNotExist) {
+					t.Errorf("the file is not deleted: %v", err)
+				}
+				if tt.signers == nil {
+					w.network.Heal()
+					w.until(time.Minute, "the member has the policy", func() bool { return w.meshes[late].Trust().Policy().Text == text })
+				}
+			})
 		})
 	}
 }

@@ -1,6 +1,7 @@
 package acl
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"slices"
@@ -13,6 +14,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/policydb"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 )
 
 // Gateways pull the policy from each other. Each record advertises the stamp of the policy that its gateway has. A gateway
@@ -24,7 +26,7 @@ const (
 	syncPause = 200 * time.Millisecond
 	// fetchTries is how many peers one pass asks, because a peer may advertise a version that it does not have.
 	fetchTries = 3
-	// firstFetch is how long a new member waits for its first policy without a warning. Every member begins without a policy.
+	// firstFetch is how long a new member waits for its first policy without a warning. The join may have brought none.
 	firstFetch = 3 * time.Second
 )
 
@@ -124,6 +126,26 @@ func (s *Service) fetch(ctx context.Context, from *record.Record) error {
 		s.cfg.Report.Refuse(name, "%v", err)
 	}
 	return fmt.Errorf("from %s: %w", name, err)
+}
+
+// AcceptJoinPolicy treats the policy that came with the join as a fetched policy, so that a new member denies nothing for
+// lack of it. Call it after trustdb.Pins.Limit, and before the device forwards. If the policy is refused, Run fetches another.
+func (s *Service) AcceptJoinPolicy() {
+	raw, err := state.LoadOptional(s.cfg.Self.Store, state.FileJoinPolicy)
+	if raw == nil && err == nil {
+		return
+	}
+	// An ephemeral member that has joined again may have this policy already.
+	if err == nil && !bytes.Equal(raw, s.cfg.Policies.Current().Raw) {
+		err = s.accept(raw)
+	}
+	if err == nil {
+		s.cfg.Listener.PolicyChanged()
+	} else {
+		s.cfg.Report.Count("policy.refused")
+		s.cfg.Report.Log.Warn("the policy that came with the join is refused", "err", err)
+	}
+	_ = s.cfg.Self.SaveOrRetry(state.Deleted(state.FileJoinPolicy)) // The status warns until the file is deleted.
 }
 
 // accept puts a fetched policy into effect.

@@ -65,7 +65,7 @@ func (f *founder) mustTicket(site string, texts ...string) Ticket {
 func (f *founder) ask(ticket Ticket, keys state.Keys) *trust.EnrolReply {
 	replyKey := statetest.Must(ecdh.X25519().GenerateKey(rand.Reader))
 	sealed := statetest.Must(trust.SealRequest(ticket.Parsed, keys.Identity, replyKey))
-	answer, _, err := f.Redeem(sealed, f.local.Self, f.now)
+	answer, _, err := f.Redeem(sealed, f.local.Self, nil, f.now)
 	return statetest.Must(trust.OpenReply(f.local.Self.Mesh, replyKey, sealed, statetest.Must(answer, err)))
 }
 

@@ -20,15 +20,16 @@ import (
 // replyRecords limits the records in a reply. A few are enough to start with, and anti-entropy brings the rest.
 const replyRecords = 4
 
-// replyRoom is how many bytes a reply has for records and signer lists, beside the certificate chain.
-const replyRoom = 56 << 10
+// replyRoom is how many bytes a reply has for records and signer lists, beside the certificate chain and the policy.
+const replyRoom = 52 << 10
 
 // Redeem answers the encrypted request of a machine that joins with a ticket. self is the gateway of this issuer.
 // The reply, which may be a refusal, is encrypted too. admitted says that the request has spent a use of a ticket.
+// policy is the signed policy for a new member of this organisation, or nil.
 // An error means that the request cannot be answered at all.
 //
 // A reply can be lost, so a machine may repeat its request. The same identity is then admitted again without spending a use.
-func (i *Issuer) Redeem(sealed []byte, self *state.Identity, now time.Time) (answer []byte, admitted bool, _ error) {
+func (i *Issuer) Redeem(sealed []byte, self *state.Identity, policy []byte, now time.Time) (answer []byte, admitted bool, _ error) {
 	req, err := i.openRequest(sealed, self)
 	if err != nil {
 		return nil, false, err
@@ -36,6 +37,9 @@ func (i *Issuer) Redeem(sealed []byte, self *state.Identity, now time.Time) (ans
 	reply, admitted := i.decide(req, now)
 	if isRefusal(reply) {
 		i.cfg.Listener.TicketRefused(fmt.Sprintf("ticket %.4x: %s", req.TicketID[:], reply.Reason))
+	}
+	if reply.Status == trust.EnrolGranted { // Another organisation must not see the policy.
+		reply.Policy = policy
 	}
 	answer, err = trust.SealReply(self.Mesh, req, sealed, reply)
 	return answer, admitted, err

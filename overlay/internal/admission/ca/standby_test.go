@@ -75,12 +75,12 @@ func TestStandbyGetsTheKeyThatItsRowLacks(t *testing.T) {
 	self := &state.Identity{Mesh: f.local.Self.Mesh, Keys: newKeys()}
 	withoutKeys := bytes.ReplaceAll(statetest.Must(f.Page(FirstPage)), []byte(`"standby"`), []byte(`"unknown"`))
 	statetest.Must(other.Merge(withoutKeys))
-	if _, _, err := other.Redeem(sealed, self, f.now); err == nil || other.IsStandby(sealed) {
+	if _, _, err := other.Redeem(sealed, self, nil, f.now); err == nil || other.IsStandby(sealed) {
 		t.Error("an issuer without the key has read the request")
 	}
 	other.mergeFrom(f)
 	statetest.Must(other.Merge(withoutKeys))
-	if _, admitted, err := other.Redeem(sealed, self, f.now); !admitted {
+	if _, admitted, err := other.Redeem(sealed, self, nil, f.now); !admitted {
 		t.Errorf("not admitted: %v", err)
 	}
 }

@@ -184,6 +184,9 @@ func save(store meshtypes.Store, t *trust.Ticket, chain trust.Chain, reply *trus
 	if err := saveSigners(store, t.Root, reply); err != nil {
 		return err
 	}
+	if err := savePolicy(store, reply); err != nil {
+		return err
+	}
 	return state.SaveFiles(store,
 		state.File{Name: state.FileGenesis, Data: t.Root.Genesis.Raw()},
 		state.File{Name: state.FileEpochs, Data: state.EncodeList(t.Epochs)},
@@ -192,6 +195,15 @@ func save(store meshtypes.Store, t *trust.Ticket, chain trust.Chain, reply *trus
 		state.File{Name: state.FileDelegation, Data: chain.Delegation.Raw()},
 		state.File{Name: state.FileCertificate, Data: chain.Certificate.Raw()},
 	)
+}
+
+// savePolicy stores the policy in a reply for the first start of the gateway. Only that start can verify the policy, because
+// the configuration may limit who signs it.
+func savePolicy(store meshtypes.Store, reply *trust.EnrolReply) error {
+	if reply.Policy == nil {
+		return store.Delete(state.FileJoinPolicy) // An earlier join may have left the file.
+	}
+	return store.Save(state.FileJoinPolicy, reply.Policy)
 }
 
 // saveSigners stores the signer lists of the issuer, so that the new gateway never trusts a key that they exclude.

@@ -43,7 +43,10 @@ func newServer() (*Server, *trust.Ticket) {
 		Self: l.Self, Report: l.Report, Registry: l.Registry,
 		Revocations: l.Revocations, Signers: l.Signers,
 	}))
-	return New(Config{Self: l.Self, Report: l.Report, Prober: path.New(path.Config{Self: l.Self.ID}), Streams: new(credits), Membership: m}), ticket.Parsed
+	return New(Config{
+		Self: l.Self, Report: l.Report, Policies: l.Policies,
+		Prober: path.New(path.Config{Self: l.Self.ID}), Streams: new(credits), Membership: m,
+	}), ticket.Parsed
 }
 
 // exchange is one request and its reply, without a network.

@@ -28,6 +28,7 @@ type Config struct {
 	Self       *state.Identity
 	Report     *telemetry.Reporter
 	Registry   Registry
+	Policies   Policies
 	Prober     *path.Prober
 	Streams    Streams
 	Membership *membership.Service
@@ -98,7 +99,11 @@ func (s *Server) redeem(ctx context.Context, sealed []byte, from via.Path) ([]by
 		return nil, err
 	}
 	s.cfg.Report.Count("enrol.judged")
-	reply, admitted, err := issuer.Redeem(sealed, s.cfg.Self, s.cfg.Self.Now())
+	var policy []byte
+	if s.cfg.Policies.Missing() == nil { // A new member must not begin with a policy that is known to be outdated.
+		policy = s.cfg.Policies.Current().Raw
+	}
+	reply, admitted, err := issuer.Redeem(sealed, s.cfg.Self, policy, s.cfg.Self.Now())
 	if admitted {
 		s.cfg.Streams.Credit(from)
 	}

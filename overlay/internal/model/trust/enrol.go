@@ -37,6 +37,7 @@ type EnrolReply struct {
 	Records     [][]byte // record objects with which the joining gateway may begin
 	Epochs      [][]byte // epoch objects
 	Signers     [][]byte // signer list objects, which name the keys that may sign the ACL of an organisation
+	Policy      []byte   // the policy object of the organisation that the gateway joins
 }
 
 // The field numbers of an enrolment request and of its reply (docs/dev/protocol.md, section 2).
@@ -52,6 +53,7 @@ const (
 	replyFieldRecords     = 5
 	replyFieldEpochs      = 6
 	replyFieldSigners     = 7
+	replyFieldPolicy      = 8
 )
 
 // EnrolStatus is the result of a request.
@@ -196,6 +198,7 @@ func (reply EnrolReply) encode() ([]byte, error) {
 	w.Optional(replyFieldRecords, concat(reply.Records))
 	w.Field(replyFieldEpochs, concat(reply.Epochs))
 	w.Optional(replyFieldSigners, concat(reply.Signers))
+	w.Optional(replyFieldPolicy, reply.Policy)
 	return encode(wire.EnrolReply, MeshID{}, &w)
 }
 
@@ -248,6 +251,7 @@ func decodeReply(raw []byte) (*EnrolReply, error) {
 	r.Fail(err)
 	reply.Signers, err = wire.SplitList(wire.Signers, r.Optional(replyFieldSigners))
 	r.Fail(err)
+	reply.Policy = r.Optional(replyFieldPolicy)
 	r.Fail(reply.checkForm())
 	return reply, r.Close()
 }

@@ -42,6 +42,7 @@ const (
 	FileSignerLists = "signerlists" // the accepted versions of the signer lists of all organisations
 	FileLedger      = "issuer.ledger"
 	FilePolicy      = "policy"
+	FileJoinPolicy  = "policy.joined" // the unverified policy in the reply to the join; the first start deletes it
 	FileRevocations = "revocations"
 	// FileExpiredRevocations has the revocations of identities that have expired, for as long as their certificates
 	// could still be renewed. They are not replicated, but they stop a gateway that an issuer has renewed from an old backup.
