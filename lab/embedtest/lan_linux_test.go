@@ -18,6 +18,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // lan is a site gateway with a TUN device, whose host has 10.10.0.5 and fd10::5, and a program with 10.20.0.7.
@@ -113,7 +114,7 @@ func TestProgramReachesHostsOfALAN(t *testing.T) {
 		mustBounce(t, conn)
 	}
 	// The host keeps its connections while its gateway restarts.
-	check(t, site.gateway.CloseToRestart())
+	check(t, (*core.Mesh)(site.gateway).CloseToRestart())
 	check(t, mustOpen(t, site.config).WaitReachable(t.Context(), "b"))
 	mustBounce(t, conns[2])
 	mustBounce(t, conns[3])
