@@ -22,8 +22,8 @@ var emulators = map[string]string{
 // vectorCiphers has the cipher that the status must name on those CPUs that have vector code.
 var vectorCiphers = map[string]string{"amd64": "ssse3", "arm": "neon", "arm64": "neon"}
 
-// testArchitecture joins and forwards with the program of an OpenWrt package. qemu-user has no NETLINK_NETFILTER, so
-// the gateway runs without nftables.
+// testArchitecture joins and forwards with the program of an OpenWrt package. qemu-user has no NETLINK_NETFILTER, and
+// a TUN device needs nftables, so the gateway has the network stack of its process.
 func (l *lab) testArchitecture(ctx context.Context, arch string) error {
 	emulator, known := emulators[arch]
 	if !known {
@@ -44,11 +44,9 @@ func (l *lab) testArchitecture(ctx context.Context, arch string) error {
 	if _, err := l.Join(ctx, router, l.ticket); err != nil {
 		return err
 	}
-	config := "device: tun\n"
-	if arch == "mips" {
-		// qemu-user does not convert the byte order of all netlink and control messages. The TUN device and the UDP
-		// offloads therefore need a big-endian kernel.
-		config = fmt.Sprintf("device: netstack\nproxyLAN: [%v]\noffload: {udpGSO: off, udpGRO: off}\n", branch.Prefixes[0])
+	config := fmt.Sprintf("device: netstack\nproxyLAN: [%v]\n", branch.Prefixes[0])
+	if arch == "mips" { // qemu-user does not convert the byte order of all control messages
+		config += "offload: {udpGSO: off, udpGRO: off}\n"
 	}
 	if err := l.router().WriteFile("meshd.yaml", []byte(config), 0o644); err != nil {
 		return err
