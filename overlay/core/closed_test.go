@@ -91,6 +91,25 @@ func TestRemovedIssuerAdmitsNoSite(t *testing.T) {
 	})
 }
 
+// The remaining issuer has the earlier certificates of the members, so it answers their probes, and yet refuses their streams.
+func TestMembersThatARemovedIssuerHasRenewedReturn(t *testing.T) {
+	t.Parallel()
+	withTwoIssuers(t, func(t *testing.T, w *world) {
+		time.Sleep(time.Minute) // virtual
+		w.network.Partition([]netip.Addr{underlay(0)}, []netip.Addr{underlay(1), underlay(2), underlay(3)})
+		_, err := w.issuer(0).Remove("gw-site1")
+		w.must(err)
+		w.liveFor(16, 0, 1, 2, 3)
+		w.network.Heal()
+		for _, i := range []int{2, 3} {
+			w.until(5*time.Minute, "the member knows that the key is revoked", func() bool {
+				return slices.Equal(w.meshes[i].Trust().Policy().Signers, []string{"gw-site0"})
+			})
+			w.routesTo(fmt.Sprintf("10.%d.0.0/16", i), fmt.Sprint("gw-site", i), 0)
+		}
+	})
+}
+
 // upgradedWorld starts some gateways of a mesh that has no document. Gateways 0 and 1 are its issuers.
 func upgradedWorld(t *testing.T, gateways ...int) *world {
 	w, _ := savedWorld(t, releasedState(t, "0.4.0"))

@@ -77,6 +77,7 @@ func (m *Mesh) buildStreams(e events) (err error) {
 		Path:      e.streamPath,
 		Proven:    m.peers.IsLiveEndpoint,
 		Stopped:   e.peerStopped,
+		Refused:   e.streamRefused,
 		Handlers: map[byte]stream.Handler{
 			stream.TypeAntiEntropy: e.antiEntropyStream,
 			stream.TypeGossip:      e.gossipStream,

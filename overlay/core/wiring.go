@@ -334,6 +334,8 @@ func (e events) enrolment(ctx context.Context, request []byte, from via.Path) ([
 	return e.m.enrol.Handle(ctx, request, from)
 }
 
+func (e events) streamRefused(id GatewayID) { e.m.introducer.Refused(id) }
+
 func (e events) streamPath(id GatewayID) (via.Path, bool) {
 	p, ok := e.m.prober.Path(id)
 	return p.Via, ok

@@ -160,6 +160,9 @@ func (t *Transport) joinDial(peer trust.GatewayID) (*sharedDial, error) {
 		}
 		t.mu.Unlock()
 		close(shared.done)
+		if errors.Is(shared.err, ErrRefused) && t.cfg.Refused != nil {
+			t.cfg.Refused(peer)
+		}
 	})
 	return shared, nil
 }

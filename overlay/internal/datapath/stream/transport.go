@@ -122,6 +122,8 @@ type Config struct {
 	Proven func(addr netip.AddrPort) bool
 	// Stopped is called when a peer announces that it is shutting down. It may be nil.
 	Stopped func(peer trust.GatewayID)
+	// Refused is called when a dial of OpenStream ends with ErrRefused. It must not block, and may be nil.
+	Refused func(peer trust.GatewayID)
 	// Enrol answers an encrypted enrolment request. An error resets the stream. nil refuses all.
 	Enrol func(ctx context.Context, sealed []byte, from via.Path) ([]byte, error)
 	// Handlers serve the other stream types; a type without handler is refused.

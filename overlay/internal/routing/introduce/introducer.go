@@ -23,6 +23,7 @@ import (
 	"time"
 
 	"golang.org/x/sync/errgroup"
+	"golang.org/x/time/rate"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/stream"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
@@ -116,13 +117,19 @@ type Config struct {
 type Introducer struct {
 	cfg       Config
 	oneWay    map[trust.GatewayID]*backoff // the peers that answer probes but send none; used by RunOneWay only
-	callers   chan via.Path                // sources of introductions that arrived while the certificate was expired; for RunRenewal
+	callers   chan via.Path                // the gateways that RunRenewal asks
+	refusals  rate.Sometimes               // limits the introductions that Refused causes
 	listening atomic.Bool                  // RunTLSListener accepts peers on cfg.TLSPort
 }
 
 // New returns an Introducer.
 func New(cfg Config) *Introducer {
-	return &Introducer{cfg: cfg, oneWay: make(map[trust.GatewayID]*backoff), callers: make(chan via.Path, maxStored)}
+	return &Introducer{
+		cfg:      cfg,
+		oneWay:   make(map[trust.GatewayID]*backoff),
+		callers:  make(chan via.Path, maxStored),
+		refusals: rate.Sometimes{Interval: refusalPause},
+	}
 }
 
 // Run introduces this gateway to all seeds and some stored peers at once, and then with backoff to those that do not

@@ -74,10 +74,7 @@ func (i *Introducer) Verify(identity trust.IdentityKey, b []byte, from via.Path)
 		return trust.GatewayID{}, errors.New("introduction of ourselves")
 	}
 	if i.cfg.Self.Expired() {
-		select {
-		case i.callers <- from: // RunRenewal asks the calling gateway for a new certificate.
-		default: // RunRenewal has enough gateways to ask.
-		}
+		i.askForRenewal(from)
 		return trust.GatewayID{}, errExpired
 	}
 	if !i.cfg.Prober.HoldsIdentity(r.ID, intro.Boot, from) {

@@ -3,12 +3,17 @@ package introduce
 import (
 	"context"
 	"errors"
+	"time"
 
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/via"
 )
 
 // renewalTimeout bounds one renewal request, which the gateway that receives it may forward to an issuer.
 const renewalTimeout = 2 * Timeout
+
+// refusalPause is the least time between two introductions that refused streams cause.
+const refusalPause = 10 * time.Second
 
 // errExpired refuses an introduction: a gateway with an expired certificate has no peers.
 var errExpired = errors.New("the certificate of this gateway has expired")
@@ -36,8 +41,26 @@ func (i *Introducer) requestRenewal(ctx context.Context, to via.Path) bool {
 	return err == nil
 }
 
-// RunRenewal asks for a renewal at the gateways that introduce themselves while this gateway's certificate is
-// expired. They may be behind a NAT, or at an address that is not stored here.
+// Refused handles a stream that has failed because of a refused introduction. The peer may still answer probes, because it
+// has an earlier certificate of this gateway. Run then never dials that peer, so RunRenewal must ask for the reason.
+func (i *Introducer) Refused(peer trust.GatewayID) {
+	to, ok := i.cfg.Prober.Path(peer)
+	if !ok || i.cfg.Self.Certificate().Leaf { // A full home gateway refuses leaves, and would renew each of them.
+		return
+	}
+	i.refusals.Do(func() { i.askForRenewal(to.Via) })
+}
+
+// askForRenewal passes a path to RunRenewal, unless that loop has enough gateways to ask.
+func (i *Introducer) askForRenewal(to via.Path) {
+	select {
+	case i.callers <- to:
+	default:
+	}
+}
+
+// RunRenewal asks for a renewal at the peers that refuse streams, and at the gateways that introduce themselves while this
+// gateway's certificate is expired. The latter may be behind a NAT, or at an address that is not stored here.
 func (i *Introducer) RunRenewal(ctx context.Context) error {
 	for {
 		select {
