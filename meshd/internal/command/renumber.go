@@ -13,19 +13,19 @@ import (
 
 // An ACL rule with an address does not follow a renumbered LAN. A deny rule then stops matching, and its hosts are open.
 
-// rulesWithin returns the lines of an ACL that name an address or a prefix within one of some prefixes.
-func rulesWithin(lines []string, prefixes []netip.Prefix) (found []string) {
-	isWithin := func(word string) bool {
+// rulesFor returns the lines of an ACL that name an address of some prefixes, also by a wider prefix.
+// A default route is left out, because it covers the new addresses too.
+func rulesFor(lines []string, prefixes []netip.Prefix) (found []string) {
+	overlaps := func(word string) bool {
 		named, err := netip.ParsePrefix(word)
 		if addr, notAddr := netip.ParseAddr(word); notAddr == nil {
 			named, err = addr.Prefix(addr.BitLen())
 		}
-		covers := func(p netip.Prefix) bool { return p.Bits() <= named.Bits() && p.Contains(named.Addr()) }
-		return err == nil && slices.ContainsFunc(prefixes, covers)
+		return err == nil && named.Bits() > 0 && slices.ContainsFunc(prefixes, named.Overlaps)
 	}
 	for _, line := range lines {
 		rule, _, _ := strings.Cut(line, "#")
-		if slices.ContainsFunc(strings.FieldsFunc(rule, func(r rune) bool { return r == ',' || unicode.IsSpace(r) }), isWithin) {
+		if slices.ContainsFunc(strings.FieldsFunc(rule, func(r rune) bool { return r == ',' || unicode.IsSpace(r) }), overlaps) {
 			found = append(found, printable(strings.TrimSpace(rule)))
 		}
 	}
@@ -39,7 +39,7 @@ func linesOf(policy core.Policy) []string {
 
 // staleRuleWarnings returns a warning for each rule that names an address in prefixes that a site gives up.
 func staleRuleWarnings(lines []string, released []netip.Prefix) (warnings []string) {
-	for _, rule := range rulesWithin(lines, released) {
+	for _, rule := range rulesFor(lines, released) {
 		warnings = append(warnings, "this rule has a released prefix, and does not follow the hosts to their new addresses: "+rule)
 	}
 	return warnings
@@ -55,7 +55,7 @@ func warnOfRenumbering(w io.Writer, policy core.Policy, grants []ctl.Grant) {
 			earlier = append(earlier, slices.DeleteFunc(slices.Clone(g.Prefixes), isAdded)...)
 		}
 	}
-	rules := rulesWithin(linesOf(policy), earlier)
+	rules := rulesFor(linesOf(policy), earlier)
 	denies := func(rule string) bool { return slices.Contains(strings.Fields(strings.ToLower(rule)), "deny") }
 	if slices.ContainsFunc(rules, denies) {
 		printList(w, "warning: if you renumber the LAN, first add rules for the new prefix beside these:", rules)

@@ -12,9 +12,9 @@ import (
 
 func TestRenumberingNamesEachRuleWithTheOldPrefix(t *testing.T) {
 	old, next := netip.MustParsePrefix("192.168.2.0/24"), netip.MustParsePrefix("10.2.0.0/24")
-	stale := []string{"deny from any to 192.168.2.5 tcp 22", "allow from 192.168.2.128/25 to any"}
-	other := []string{"deny from any to 192.168.0.0/16", "deny from any to 192.168.20.5", "allow from any to any # not 192.168.2.5"}
-	if got := rulesWithin(slices.Concat(other, stale), []netip.Prefix{old}); !slices.Equal(got, stale) {
+	stale := []string{"deny from any to 192.168.2.5 tcp 22", "allow from 192.168.2.128/25 to any", "deny from any to 192.168.0.0/16"}
+	other := []string{"deny from any to 0.0.0.0/0", "deny from any to 192.168.20.5", "allow from any to any # not 192.168.2.5"}
+	if got := rulesFor(slices.Concat(other, stale), []netip.Prefix{old}); !slices.Equal(got, stale) {
 		t.Errorf("got %q, want %q", got, stale)
 	}
 	added := []ctl.Grant{{Added: []netip.Prefix{next}, Prefixes: []netip.Prefix{next, old}}}
