@@ -82,3 +82,49 @@ func TestGatewayUsesACertificateThatItCannotStore(t *testing.T) {
 		w.until(time.Minute, "the certificate is stored", func() bool { return !bytes.Equal(before, mustLoad(t, w.stores[1], "certificate")) })
 	})
 }
+
+// Gateway 2 misses the whole overlap of the epochs. It must still learn who was left out, or its own recovery would admit them again.
+func TestGatewayThatMissedARecoveryLearnsWhoWasLeftOut(t *testing.T) {
+	t.Parallel()
+	for _, off := range []time.Duration{50 * day, 380 * day} {
+		withSecret(t, func(t *testing.T, w *world, secret core.Secret) {
+			w.lose(0)
+			w.lose(2)
+			secret = w.mustRecover(1, core.RecoverRequest{Secret: secret, Without: []string{"gw-site0"}}, "gw-site2")
+			w.sleepUntil(time.Now().Add(off))
+			w.startApart(1, 2, 3)
+			time.Sleep(5 * time.Minute) // virtual: renewals
+			w.routesTo("10.2.0.0/16", "gw-site2", 1)
+			if got := peerStatus(w.meshes[2], "gw-site0").State; got != "" {
+				t.Errorf("after %v the removed gateway is listed as %q", off, got)
+			}
+			plan, err := w.meshes[2].Trust().Recover(t.Context(), core.RecoverRequest{Secret: secret})
+			w.must(err)
+			for _, m := range plan.Members {
+				if m.Gateway == "gw-site0" {
+					t.Errorf("after %v the next recovery would keep the removed gateway", off)
+				}
+			}
+		})
+	}
+}
+
+func TestCertificateEndsWithItsEpoch(t *testing.T) {
+	t.Parallel()
+	withSecret(t, func(t *testing.T, w *world, secret core.Secret) {
+		w.lose(0)
+		secret = w.mustRecover(1, core.RecoverRequest{Secret: secret}, "gw-site0")
+		w.sleepUntil(time.Now().Add(50 * day))
+		w.start(1)
+		if got := peerStatus(w.meshes[1], "gw-site0").State; got != core.PeerExpired {
+			t.Errorf("the gateway of the ended epoch is %q, want it listed as expired", got)
+		}
+		plan, err := w.meshes[1].Trust().Recover(t.Context(), core.RecoverRequest{Secret: secret, KeepIssuers: true})
+		w.must(err)
+		for _, m := range plan.Members {
+			if m.Gateway == "gw-site0" && m.Issuer {
+				t.Error("the next recovery would give the expired issuer a new key")
+			}
+		}
+	})
+}

@@ -105,6 +105,9 @@ func (p PeerStatus) Trouble(now time.Time) string {
 	case PeerRevoked:
 		return "its certificate was revoked"
 	case PeerExpired:
+		if p.NotAfter.After(now) {
+			return "its certificate is from a replaced root CA key, or has not begun"
+		}
 		return "its certificate ended " + p.NotAfter.Local().Format("2006-01-02 15:04 MST")
 	case PeerUnreachable:
 		text := "it does not answer"
@@ -218,7 +221,7 @@ func (m *Mesh) addPeerState(p *PeerStatus, r *record.Record, now time.Time) {
 	switch {
 	case m.db.Revocations.Revoked(r.Chain):
 		p.State = PeerRevoked
-	case !r.ValidAt(now):
+	case !m.registry.ValidAt(r, now):
 		p.State = PeerExpired
 	case r.Left:
 		p.State = PeerLeft

@@ -71,6 +71,8 @@ func (s *Service) remainingSteps(
 		err = errors.Join(err, failed)
 		return raw
 	}
+	// These revocations outlast the certificates, and not only the overlap of the epochs. A gateway that returns after the overlap
+	// would otherwise keep the dropped members as expired ones, and a recovery there would admit them again.
 	for _, r := range dropped {
 		c := r.Chain.Certificate
 		// Revoke the member's current identity and, if it has rotated its keys, the identity with which it joined (Origin).
@@ -78,7 +80,7 @@ func (s *Service) remainingSteps(
 			steps.Without = append(steps.Without, sign(trust.Revocation{
 				Kind:      trust.RevokeIdentity,
 				Target:    identity[:],
-				KeepUntil: e.overlapUntil().Add(2 * trust.Tolerance),
+				KeepUntil: e.now.Add(ca.CertificateLifetime + 2*trust.Tolerance),
 				Number:    memberRevocationNumber,
 			}))
 		}

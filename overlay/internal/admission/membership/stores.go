@@ -1,6 +1,8 @@
 package membership
 
 import (
+	"time"
+
 	"github.com/planetmesh/planetmesh/overlay/internal/admission/ca"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
@@ -16,6 +18,7 @@ type Registry interface {
 	Offer(raw []byte, from peers.Source) (*record.Record, error)
 	Resolve(name string) (out []trust.GatewayID, err error)
 	Stored() [][]byte
+	ValidAt(r *record.Record, now time.Time) bool
 }
 
 // Revocations is the part of trustdb.Revocations that this package uses.

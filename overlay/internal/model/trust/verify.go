@@ -99,11 +99,19 @@ func (root *Root) issuesUnder(d *Delegation) bool {
 	return own != nil && *own == d.hash
 }
 
+// AcceptedUntil returns the last time at which peers accept a chain. A certificate ends early if its epoch ends first.
+func (root *Root) AcceptedUntil(ch Chain) time.Time {
+	end := ch.Certificate.AcceptedUntil()
+	if _, epochEnd, _ := root.authority(ch.Delegation.Epoch); !epochEnd.IsZero() && epochEnd.Add(Tolerance).Before(end) {
+		return epochEnd.Add(Tolerance)
+	}
+	return end
+}
+
 // ValidAt checks, with the tolerance for clocks, that now lies within the validity of the certificate, and that the
 // root CA key behind the chain is still accepted. It checks no signature.
 func (root *Root) ValidAt(ch Chain, now time.Time) error {
 	c := ch.Certificate
-	_, epochEnd, _ := root.authority(ch.Delegation.Epoch) // zero for the newest epoch; VerifyDelegation refuses an unknown epoch
 	switch {
 	case now.Before(c.NotBefore.Add(-Tolerance)) && !root.issuesUnder(ch.Delegation):
 		return fmt.Errorf("certificate of %s begins %s: %w", c.Gateway, c.NotBefore.Format(time.RFC3339), ErrNotYetValid)
@@ -111,7 +119,7 @@ func (root *Root) ValidAt(ch Chain, now time.Time) error {
 		return fmt.Errorf("%s, until %s: %w", c.Gateway, c.NotAfter.Format(time.RFC3339), ErrEphemeralExpired)
 	case now.After(c.AcceptedUntil()):
 		return fmt.Errorf("certificate of %s ended %s: %w", c.Gateway, c.NotAfter.Format(time.RFC3339), ErrExpired)
-	case !epochEnd.IsZero() && now.After(epochEnd.Add(Tolerance)):
+	case now.After(root.AcceptedUntil(ch)):
 		return fmt.Errorf("authority epoch %d of %s ended: %w", ch.Delegation.Epoch, c.Gateway, ErrExpired)
 	}
 	return nil

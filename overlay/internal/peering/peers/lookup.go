@@ -87,7 +87,12 @@ func (g *Registry) Scale(d time.Duration) time.Duration { return loop.Scale(d, g
 
 // IsMember reports whether a record is valid now, is not revoked, and does not say that its gateway has left.
 func (g *Registry) IsMember(r *record.Record) bool {
-	return !r.Left && r.ValidAt(g.self.Now()) && !g.revocations.Revoked(r.Chain)
+	return !r.Left && g.ValidAt(r, g.self.Now()) && !g.revocations.Revoked(r.Chain)
+}
+
+// ValidAt reports whether the certificate of a record is valid at a time, and its epoch has not ended.
+func (g *Registry) ValidAt(r *record.Record, now time.Time) bool {
+	return r.ValidAt(now) && !now.After(g.self.Root.AcceptedUntil(r.Chain))
 }
 
 // Members returns the records of the gateways that have not left and are not revoked, sorted by ByName.

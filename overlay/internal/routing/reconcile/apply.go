@@ -288,12 +288,13 @@ func (c *Reconciler) routeMTUs(d engine.Desired) map[netip.Prefix]int {
 // peers if this process is killed, so the host has to enforce the expiry of certificates. All traffic ends when this
 // gateway's certificate expires. A peer whose certificate expires earlier has entries of its own.
 func (c *Reconciler) expiries(d engine.Desired) []fw.Expiry {
-	own := c.cfg.Self.Certificate().AcceptedUntil()
+	root := c.cfg.Self.Root
+	own := root.AcceptedUntil(c.cfg.Self.Chain())
 	allAddresses := []netip.Prefix{netip.PrefixFrom(netip.IPv4Unspecified(), 0), netip.PrefixFrom(netip.IPv6Unspecified(), 0)}
 	out := []fw.Expiry{{At: own, Prefixes: allAddresses}}
 	for _, p := range d.Peers {
 		if r, ok := c.cfg.Registry.Get(p.ID); ok {
-			if end := r.Chain.Certificate.AcceptedUntil(); end.Before(own) {
+			if end := root.AcceptedUntil(r.Chain); end.Before(own) {
 				out = append(out, fw.Expiry{At: end, Prefixes: p.Allowed})
 				if p.ID == d.Exit.Peer {
 					out = append(out, fw.Expiry{At: end, Prefixes: d.Exit.Prefixes})
