@@ -143,6 +143,7 @@ func TestRealMeshOfSingleMachines(t *testing.T) {
 		t.Fatal(err)
 	}
 	c := newCloud(t)
+	c.inv.Host("b").Roles = []inventory.Role{inventory.ControlPlane} // a worker never becomes an issuer
 	topology := netlab.Topology{Nets: []netlab.Net{{Name: "underlay", Prefixes: []netip.Prefix{netip.MustParsePrefix("198.18.0.0/24")}}}}
 	for i, h := range c.inv.Hosts {
 		at := netip.PrefixFrom(netip.AddrFrom4([4]byte{198, 18, 0, byte(i + 1)}), 24)
