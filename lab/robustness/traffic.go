@@ -124,7 +124,7 @@ func (t *traffic) expect(m *model.Model, step scenario.Step) {
 		if want.Verdict != model.MustNot || hidden || moved || m.DependsOnGateway(p.Flow) {
 			p.forbiddenFrom = 0
 		}
-		if !m.Encrypted(p.Flow) {
+		if !m.StaysEncrypted(p.Flow) {
 			p.encryptedFrom = 0
 		}
 		// A connection that was interrupted need not resume. The model does not follow a connection whose gateway is gone

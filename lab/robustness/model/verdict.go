@@ -148,22 +148,32 @@ func (m *Model) ownGatewayDisagrees(f scenario.Flow, e scenario.Endpoint, r Resu
 	return !other.standIn.down && other.demand(f).Verdict != r.Verdict
 }
 
-// Encrypted reports whether the payload of a flow must stay off the underlay. Packets for a network that was never granted, or that
-// another organisation has and the gateway refuses, follow the default route. A revoked site learns of no further grant.
+// Encrypted reports whether the payload of a flow must stay off the underlay. Packets for a network of another organisation
+// follow the default route if the gateway has never imported that network.
 func (m *Model) Encrypted(f scenario.Flow) bool {
+	mayLeave := m.refuser(f) != nil && (f.From.Site.Org() != f.To.Site.Org() || m.revoked(f.To))
+	return m.isForMesh(f) && !mayLeave
+}
+
+// StaysEncrypted reports whether the payload must stay off the underlay if it had to before the last step.
+// A gateway keeps a prefix unreachable after its import has ended. A new or restored machine does not know of that import.
+func (m *Model) StaysEncrypted(f scenario.Flow) bool {
+	remembers := func(e scenario.Endpoint) bool {
+		hasNewState := m.last.Site.N == e.Site.N && m.last.Op.Is(scenario.Restore, scenario.JoinStandby, scenario.Replace)
+		return !hasNewState && !m.daemon(e).runsLastRelease() && !m.revoked(e)
+	}
+	return m.Encrypted(f) || m.isForMesh(f) && remembers(f.From) && remembers(f.To)
+}
+
+// isForMesh reports whether the destination was granted to a site that has joined. A revoked site learns of no further grant.
+func (m *Model) isForMesh(f scenario.Flow) bool {
 	if to := m.sites[f.To.Site.N]; f.To.Is(scenario.Resolver) || f.To.Is(scenario.Management) && (!to.granted || slices.Contains(to.unknownTo, f.From.Site.N)) {
 		return false
 	}
 	if m.absent(f.From) || m.absent(f.To) {
 		return false
 	}
-	if f.To.Is(scenario.StaticRoute) && m.sites[f.From.Site.N].diverted { // that flow is not for the mesh
-		return false
-	}
-	if d := m.refuser(f); d != nil && (f.From.Site.Org() != f.To.Site.Org() || m.revoked(f.To)) {
-		return false
-	}
-	return true
+	return !f.To.Is(scenario.StaticRoute) || !m.sites[f.From.Site.N].diverted
 }
 
 // inSite reports whether both ends belong to the same site of the mesh, and the flow needs meshd.
