@@ -85,9 +85,6 @@ func TestEachSampleOfADrawnProgramIsCountedOrReportedAsLost(t *testing.T) {
 	} {
 		t.Run(fmt.Sprint(i), func(t *testing.T) {
 			t.Parallel()
-			if program.killsOwn && !tellsExits(t) {
-				t.Skip("needs Linux 6.15")
-			}
 			n := 1 + rand.New(rand.NewPCG(uint64(i), 0)).IntN(3000)
 			if program.few {
 				n = 1 + n%1000
@@ -102,7 +99,10 @@ func TestEachSampleOfADrawnProgramIsCountedOrReportedAsLost(t *testing.T) {
 			_, err := p.record("uid", "app.log=0")
 			p.must(err)
 			counted, reported := strings.Count(p.read(OutputDir+"/"+MetricsFile), "a,1\n"), strings.Contains(p.read(journalPath), "unflushed")
-			if complete := counted == n; !complete && !reported || !program.lossy && (reported || !complete) {
+			complete := counted == n
+			hiddenByKernel := program.killsOwn && !tellsExits(t) // the manual's limit for Linux before 6.15
+			lostInSilence := !complete && !reported && !hiddenByKernel
+			if lostInSilence || !program.lossy && (reported || !complete) {
 				t.Errorf("%s: %d of %d samples are counted, and the journal is:\n%s", program.script, counted, n, p.read(journalPath))
 			}
 			if got := p.read(OutputDir + "/" + WrittenDir + "/app/trace.csv"); got != "result\n" {
