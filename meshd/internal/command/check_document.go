@@ -1,6 +1,7 @@
 package command
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"net/netip"
@@ -49,8 +50,9 @@ func checkLocalAllowRules(p core.Policy, local []string) error {
 func documentSteps(s ctl.Status, p core.Policy, resolvers []string) (steps []string) {
 	others := filterPeers(s, func(peer core.PeerStatus) bool { return peer.Organisation != s.Self.Organisation })
 	if len(others) > 0 && s.Self.Issuer {
-		steps = append(steps, "the upgraded issuer names the present organisations and their prefixes in the document, unless it has "+
-			"imports already; afterwards take your file from meshd export, or your rules from meshd policy show")
+		steps = append(steps, "the upgraded issuer names the present organisations ("+organisationNames(others, s.Mesh.Name)+") and their "+
+			"prefixes in the document, unless it has imports already, so they keep their access; "+
+			"afterwards take your file from meshd export, or your rules from meshd policy show")
 	}
 	if len(others) > 0 && s.Self.Issuer && s.Self.Organisation != "" {
 		steps = append(steps, "only the founder's issuers know the ranges of their pools, so the document imports the present members "+
@@ -80,6 +82,16 @@ func documentSteps(s ctl.Status, p core.Policy, resolvers []string) (steps []str
 		}
 	}
 	return steps
+}
+
+// organisationNames lists the organisations of peers. The founder's organisation has the name of the mesh.
+func organisationNames(peers []core.PeerStatus, mesh string) string {
+	var names []string
+	for _, p := range peers {
+		names = append(names, cmp.Or(p.Organisation, mesh))
+	}
+	slices.Sort(names)
+	return strings.Join(slices.Compact(names), ", ")
 }
 
 // hasRule reports whether an ACL has a rule with a verdict.

@@ -40,7 +40,7 @@ func TestCheckNamesTheStepsForAClosedOrganisation(t *testing.T) {
 	s.Peers = []core.PeerStatus{{Gateway: "gw-uni", Site: "uni", Organisation: "uni"}}
 	s.Routes = []core.RouteStatus{{Prefix: netip.MustParsePrefix("10.9.0.0/24"), Gateway: "gw-uni", Site: "uni"}}
 	got := strings.Join(documentSteps(s, core.Policy{Signers: []string{"gw"}, DefaultDeny: true}, []string{"10.9.0.2"}), "\n")
-	for _, want := range []string{"meshd export", "to dns", "10.9.0.0/24 has a DNS server"} {
+	for _, want := range []string{"organisations (uni)", "meshd export", "to dns", "10.9.0.0/24 has a DNS server"} {
 		if !strings.Contains(got, want) {
 			t.Errorf("the steps lack %q:\n%s", want, got)
 		}
