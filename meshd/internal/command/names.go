@@ -41,7 +41,8 @@ func printNames(w io.Writer, n ctl.Names, colour bool) {
 			}
 		}
 		if site.Incomplete {
-			warnings = append(warnings, fmt.Sprintf("names of site %s may be missing or out of date: a gateway of it does not answer", site.Site))
+			warnings = append(warnings, "names of site "+site.Site+" may be missing or out of date: "+
+				"its ACL withholds them, or one of its gateways does not answer")
 		}
 	}
 	t.print(w, colour)

@@ -9,6 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
@@ -28,6 +29,15 @@ func TestHealthRefusesAQueryThatItCannotAnswer(t *testing.T) {
 		if w.Code != want {
 			t.Errorf("query %q: status %d, want %d: %s", query, w.Code, want, w.Body)
 		}
+	}
+}
+
+func TestHealthNamesTheHostOfAFix(t *testing.T) {
+	s := Status{Status: core.Status{Findings: []core.Finding{
+		{Check: check.DuplicateIdentity, Cause: "two machines", Command: "meshd leave", Host: "gw-copy"},
+	}}}
+	if h := s.Health(nil); h.Healthy || h.Hint != "on gw-copy: meshd leave" {
+		t.Errorf("health is %+v", h)
 	}
 }
 

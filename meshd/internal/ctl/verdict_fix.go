@@ -1,8 +1,8 @@
 package ctl
 
 import (
+	"cmp"
 	"slices"
-	"strings"
 
 	"github.com/planetmesh/planetmesh/overlay/core"
 )
@@ -17,7 +17,10 @@ func (s Status) fix() string {
 		causes = append(causes, f)
 	}
 	for _, f := range causes {
-		if fix, found := strings.CutPrefix(f.String(), f.Cause+"; fix: "); found {
+		if f.Command != "" && f.Host != "" {
+			return "on " + f.Host + ": " + f.Command
+		}
+		if fix := cmp.Or(f.Command, f.Fix); fix != "" {
 			return fix
 		}
 	}

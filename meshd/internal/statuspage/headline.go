@@ -15,15 +15,18 @@ const maxHeadlineNames = 3
 // outage names what is down although it should be up: a whole site, a gateway whose site still has another, or an attached router.
 // It returns "" if nothing is down.
 func outage(s ctl.Status) string {
-	siteIsUp := map[string]bool{s.Self.Site: true}
+	type site struct{ organisation, name string }
+	siteIsUp := map[site]bool{{s.Self.Organisation, s.Self.Site}: true}
 	for _, p := range s.Peers {
-		siteIsUp[p.Site] = siteIsUp[p.Site] || p.State == core.PeerUp
+		if p.State == core.PeerUp {
+			siteIsUp[site{p.Organisation, p.Site}] = true
+		}
 	}
 	var sites, others []string
 	for _, p := range s.Peers {
 		switch {
 		case !isMember(p) || p.Intermittent || p.State == core.PeerUp:
-		case siteIsUp[p.Site]:
+		case siteIsUp[site{p.Organisation, p.Site}]:
 			others = append(others, "gateway "+p.Gateway)
 		case !slices.Contains(sites, "site "+p.Site):
 			sites = append(sites, "site "+p.Site)

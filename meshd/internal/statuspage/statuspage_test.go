@@ -303,6 +303,7 @@ func TestHeadlineNamesWhatIsDown(t *testing.T) {
 	for want, peers := range map[string][]core.PeerStatus{
 		"":                           {laptop, {Site: "old", State: core.PeerLeft}},
 		"Down: site a":               {down("gw-a", "a"), down("gw-a-b", "a")},
+		"Down: site hq":              {{Gateway: "gw-uni", Site: "hq", Organisation: "uni", State: core.PeerUnreachable}},
 		"Down: gateway gw-hq-b":      {down("gw-hq-b", "hq")},
 		"Down: site b, gateway gw-a": {down("gw-a", "a"), {Site: "a", State: core.PeerUp}, down("gw-b", "b")},
 		"Down: site a, site b, site c and 1 more": {down("gw-a", "a"), down("gw-b", "b"), down("gw-c", "c"), down("gw-d", "d")},
