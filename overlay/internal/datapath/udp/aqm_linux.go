@@ -11,8 +11,9 @@ import (
 // large enough for bursts, and CoDel prevents a standing queue. Only data datagrams are marked or dropped.
 //
 // The AQM has two stages. First, CoDel signals congestion with single marks or drops. If the queue still stands, the
-// senders count as unresponsive, and all datagrams beyond a delay limit are dropped. Both stages spare the senders with
-// less than an average share of the queue. A queue stands while its delay stays above receiveTarget.
+// senders count as unresponsive, and all datagrams beyond a delay limit are dropped. The first stage affects only heavy
+// senders, and the second spares those with less than an average share of the queue.
+// A queue stands while its delay stays above receiveTarget.
 //
 // A high delay has two possible causes: an overload, or a pause in which the process got no CPU. The queue of a pause
 // drains by itself, so the stricter rules apply only after much traffic has passed (loadedBytes, floodMessages).
@@ -21,7 +22,8 @@ type aqm struct {
 	grace time.Duration
 
 	codel         codel.State
-	signalPending bool          // a mark or drop is due
+	unsignaled    float64       // the fraction of the traffic whose senders CoDel's last signal has yet to reach
+	signalPending bool          // the current message may carry that signal, as a mark or drop
 	firstDelay    time.Duration // the first delay above the target
 	bytes         int           // bytes received since the delay rose above the target, up to loadedBytes
 	standingDelay time.Duration // the delay of the current message once the senders count as unresponsive, else 0
@@ -36,6 +38,10 @@ const (
 	// the delay is that the process got no CPU.
 	minInterval = 5 * time.Millisecond
 	loadedBytes = 512 << 10
+	// signalReach is the fraction of the traffic whose senders get each signal of CoDel. CoDel's control law assumes that a
+	// signal slows down much of the load, but one drop at a hub with 100 busy peers reaches only a hundredth of the load.
+	// A signal to all senders would synchronise their windows, and leave the reader idle.
+	signalReach = 1.0 / 8
 	// A backlog is shrinking if its delay has fallen by more than the elapsed time divided by shrinkDivisor. A
 	// shrinking backlog keeps CoDel's usual interval.
 	shrinkDivisor = 4
@@ -82,7 +88,11 @@ func (a *aqm) observe(now, delay, rtt time.Duration, size int) {
 		return
 	}
 	a.firstDelay = cmp.Or(a.firstDelay, delay)
-	a.signalPending = a.signalPending || signal
+	if signal {
+		a.unsignaled = signalReach
+	}
+	// The short interval of a nearby sender must not hurry the signal to a distant sender.
+	a.signalPending = a.unsignaled > 0 && a.codel.Above(now) >= interval
 	a.bytes = min(a.bytes+size, loadedBytes)
 	if a.codel.Above(now) >= codel.Interval+a.grace { // The queue has stood for so long that the second stage begins.
 		a.standingDelay = delay
@@ -99,20 +109,26 @@ func (a *aqm) observeEmpty() { a.observe(0, 0, 0, 0) }
 // active reports whether decide may mark or drop a datagram.
 func (a *aqm) active() bool { return a.signalPending || a.standingDelay > maxBulkDelay }
 
-// decide returns the action for a data datagram. belowAverage says that its sender has less than an average share of the queue.
-func (a *aqm) decide(size int, tos byte, belowAverage bool) action {
+// signaled records that the pending signal has reached the senders of a fraction of the traffic.
+func (a *aqm) signaled(fraction float64) {
+	a.signalPending = false
+	a.unsignaled -= fraction
+}
+
+// decide returns the action for a data datagram of the current message.
+func (a *aqm) decide(size int, tos byte, sender share) action {
 	switch {
-	case belowAverage && a.standingDelay <= maxSparedDelay:
+	case sender.belowAverage && a.standingDelay <= maxSparedDelay:
 		return pass
 	case a.standingDelay > maxDelay && a.messages > floodMessages: // A flood loses datagrams of every size.
 		return drop
 	case a.standingDelay > maxBulkDelay && size >= bulkSize:
 		return drop
-	case !a.signalPending || size < bulkSize:
+	case !a.signalPending || !sender.heavy || size < bulkSize:
 		return pass
 	}
 	// This datagram carries CoDel's signal: a mark if the sender supports ECN, and otherwise a drop.
-	a.signalPending = false
+	a.signaled(sender.fraction)
 	if tos&ECNMask == NotECT {
 		return drop
 	}

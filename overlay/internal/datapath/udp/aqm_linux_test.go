@@ -45,7 +45,7 @@ func TestReceiverBoundsTheWaitingTime(t *testing.T) {
 				a.observeEmpty()
 			}
 			a.observe(time.Duration(i)*ms, row.delay-time.Duration(i)*row.falls, row.rtt, row.size)
-			counts[a.decide(row.size, row.tos, false)]++
+			counts[a.decide(row.size, row.tos, share{fraction: 1, heavy: true})]++
 		}
 		if counts[mark] != row.marks || counts[drop] != row.drops {
 			t.Errorf("%s: %d marks and %d drops, want %d and %d", name, counts[mark], counts[drop], row.marks, row.drops)
@@ -58,7 +58,7 @@ func TestUnresponsiveSenderIsDroppedOnlyAfterTheGrace(t *testing.T) {
 	a.observeEmpty()
 	for now := time.Duration(0); now < 2*windowGrace; now += 10 * time.Millisecond {
 		a.observe(now, 2*maxBulkDelay, 0, bulkSize)
-		dropped := a.decide(bulkSize, ECT0, false) == drop
+		dropped := a.decide(bulkSize, ECT0, share{fraction: 1, heavy: true}) == drop
 		if want := now >= codel.Interval+windowGrace; dropped != want {
 			t.Fatalf("after %v: dropped is %t, want %t", now, dropped, want)
 		}

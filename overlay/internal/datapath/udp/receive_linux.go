@@ -48,11 +48,11 @@ type Reader struct {
 	from      *Endpoint              // the source of the current message
 	endpoints [senderSlots]*Endpoint // a cache of recent sources, which avoids an allocation for each message
 
-	aqm          aqm
-	shares       shares    // how much each sender has recently added to the queue
-	belowAverage bool      // the sender of the current message has less than an average share of the queue
-	started      time.Time // the origin of the AQM's clock
-	dropped      uint32    // the kernel's total of buffer overflows, as of the last message
+	aqm     aqm
+	shares  shares    // how much each sender has recently added to the queue
+	share   share     // that of the sender of the current message
+	started time.Time // the origin of the AQM's clock
+	dropped uint32    // the kernel's total of buffer overflows, as of the last message
 
 	yielder      *nonblock.Yielder
 	errno        unix.Errno
@@ -167,7 +167,7 @@ func (r *Reader) handOver(bufs [][]byte, sizes []int, eps []conn.Endpoint, spare
 
 // applyAQM marks, drops or passes a data datagram.
 func (r *Reader) applyAQM(b []byte, from *Endpoint) ([]byte, *Endpoint) {
-	switch r.aqm.decide(len(b), from.tos, r.belowAverage) {
+	switch r.aqm.decide(len(b), from.tos, r.share) {
 	case drop:
 		r.socket.counters.delayed.Add(1)
 		return nil, from
@@ -273,10 +273,10 @@ func (r *Reader) observeDelay(arrival int64) {
 	delay := time.Duration(now.UnixNano() - arrival)
 	r.aqm.observe(clock, delay, rtt, size)
 	if delay >= receiveTarget {
-		r.belowAverage = r.shares.add(clock, r.senderSlot(r.from.to), size)
+		r.share = r.shares.add(clock, r.senderSlot(r.from.to), size)
 	}
 	if r.aqm.signalPending && r.socket.overloads != nil {
-		r.aqm.signalPending = false
+		r.aqm.signaled(1) // The caller slows all senders down.
 		r.socket.overloads.Add(1)
 	}
 }

@@ -11,6 +11,7 @@ import (
 type shares struct {
 	bytes   [senderSlots]int64
 	total   int64
+	squares int64         // the sum of the squares of bytes
 	senders int64         // the slots with bytes
 	halved  time.Duration // when all counts were last halved
 }
@@ -18,16 +19,26 @@ type shares struct {
 // shareHalfLife covers the round trip in which a sender reacts to a drop.
 const shareHalfLife = codel.Interval
 
-// add counts a message, and reports whether its sender had sent less than the average of all senders.
-func (s *shares) add(now time.Duration, slot uint32, size int) (belowAverage bool) {
+// share is what one sender has recently added to the receive queue.
+type share struct {
+	fraction     float64 // of the bytes of all senders
+	belowAverage bool    // before its current message
+	// heavy says that the sender had reached the average in which each sender is weighted by its bytes. Idle peers do not
+	// lower that average.
+	heavy bool
+}
+
+// add counts a message, and returns the share of its sender.
+func (s *shares) add(now time.Duration, slot uint32, size int) share {
 	if halvings := (now - s.halved) / shareHalfLife; halvings > 0 {
 		s.halved = now
 		s.halve(int64(halvings))
 	}
 	before := s.bytes[slot]
-	belowAverage = before*s.senders < s.total
+	sender := share{belowAverage: before*s.senders < s.total, heavy: before*s.total >= s.squares}
 	s.set(slot, before+int64(size))
-	return belowAverage
+	sender.fraction = float64(s.bytes[slot]) / float64(max(s.total, 1))
+	return sender
 }
 
 func (s *shares) halve(times int64) {
@@ -41,5 +52,6 @@ func (s *shares) set(slot uint32, bytes int64) {
 	before := s.bytes[slot]
 	s.bytes[slot] = bytes
 	s.total += bytes - before
+	s.squares += bytes*bytes - before*before
 	s.senders += min(bytes, 1) - min(before, 1) // A slot counts as a sender while it has bytes.
 }

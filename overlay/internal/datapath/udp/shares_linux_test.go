@@ -36,7 +36,7 @@ func TestLoneSenderIsNeverBelowTheAverage(t *testing.T) {
 	var s shares
 	s.add(0, 1, 1<<16) // a sender of the past
 	for now := time.Minute; now < time.Hour; now += rand.N(3 * time.Second) {
-		if s.add(now, 2, rand.N(1<<16)) {
+		if s.add(now, 2, rand.N(1<<16)).belowAverage {
 			t.Fatalf("spared after %v", now)
 		}
 	}
