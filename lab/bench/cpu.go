@@ -114,7 +114,7 @@ func (r cpuReport) measureCosts(ctx context.Context, o options, p programs, out 
 					continue
 				}
 				b := all[slices.Index(r.names, name)]
-				c, mbps, err := b.cost(ctx, f, o.duration)
+				c, mbps, err := b.cost(ctx, f, o.duration/4, flowLength(name, judgedByCPU, o.duration))
 				if err != nil {
 					return fmt.Errorf("%s, round %d, %s: %w%s", f.name, round+1, name, err, b.logs())
 				}
@@ -170,18 +170,18 @@ func (b bed) usageOf(host string) (u usage, err error) {
 	return u, err
 }
 
-// cost measures traffic that has run for a quarter of the duration, and returns its rate in Mbit/s too.
-func (b bed) cost(ctx context.Context, f form, duration time.Duration) (c cost, mbps float64, err error) {
+// cost measures traffic that has run for warmUp, and returns its rate in Mbit/s too.
+func (b bed) cost(ctx context.Context, f form, warmUp, duration time.Duration) (c cost, mbps float64, err error) {
 	var before, after usage
-	err = b.during(ctx, f.traffic, 2*duration, func(sending context.Context) (err error) {
-		if before, err = b.usageAfter(sending, duration/4); err != nil {
+	err = b.during(ctx, f.traffic, warmUp+duration, func(sending context.Context) (err error) {
+		if before, err = b.usageAfter(sending, warmUp); err != nil {
 			return err
 		}
 		after, err = b.usageAfter(sending, duration)
 		return err
 	})
 	// The pause lets the queues of the tunnel drain.
-	if err := errors.Join(err, b.unfragmented(), b.checkPath(ctx), sleep.For(ctx, duration/20)); err != nil {
+	if err := errors.Join(err, b.unfragmented(), b.checkPath(ctx), sleep.For(ctx, warmUp/5)); err != nil {
 		return nil, 0, err
 	}
 	bytes := after.bytes - before.bytes

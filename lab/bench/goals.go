@@ -4,8 +4,27 @@ package main
 
 import (
 	"fmt"
+	"slices"
 	"strings"
+	"time"
 )
+
+// judgedFactor is how many times options.duration a flow lasts whose figure has a goal. One second varies too much for a verdict.
+const judgedFactor = 5
+
+// These variants have flows of that length in the sections lan and cpu. In the section hub, all variants have.
+var (
+	judgedByRate = []string{tailscale, nebula, meshd}
+	judgedByCPU  = []string{meshd, meshdChaCha20, meshdNoAVX2, earlier, earlierNoAVX2}
+)
+
+// flowLength is how long the bulk traffic of a variant is measured.
+func flowLength(variant string, judged []string, duration time.Duration) time.Duration {
+	if slices.Contains(judged, variant) {
+		return judgedFactor * duration
+	}
+	return duration
+}
 
 // These are the upper limits for ratios of CPU time and of delay.
 const (

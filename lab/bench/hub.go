@@ -94,7 +94,7 @@ func measureHub(ctx context.Context, o options, p programs, out io.Writer) (_ st
 	return r.markdown(), nil
 }
 
-// loadHub runs one TCP flow for each busy peer, and measures for twice the duration after a warm-up.
+// loadHub runs one TCP flow for each busy peer, and measures for judgedFactor times the duration after a warm-up.
 func (b bed) loadHub(ctx context.Context, row hubRow, duration time.Duration) (s hubSample, err error) {
 	const pingInterval = 10 * time.Millisecond
 	flows := make([]tcpFlow, row.busy)
@@ -102,7 +102,7 @@ func (b bed) loadHub(ctx context.Context, row hubRow, duration time.Duration) (s
 		flows[i] = tcpFlow{client: hubPeer(i + 1).host(), download: row.direction == hubSends, received: new(atomic.Int64)}
 	}
 	var echoes []echo
-	err = b.during(ctx, tcpTraffic(flows), 3*duration, func(ctx context.Context) error {
+	err = b.during(ctx, tcpTraffic(flows), (1+judgedFactor)*duration, func(ctx context.Context) error {
 		if err := sleep.For(ctx, duration/2); err != nil {
 			return err
 		}
@@ -110,7 +110,7 @@ func (b bed) loadHub(ctx context.Context, row hubRow, duration time.Duration) (s
 		began := time.Now()
 		takeReceived(flows)
 		var errPing error
-		echoes, errPing = b.ping(ctx, int(2*duration/pingInterval), pingInterval)
+		echoes, errPing = b.ping(ctx, int(judgedFactor*duration/pingInterval), pingInterval)
 		bytes := takeReceived(flows)
 		after, errAfter := b.cpu()
 		var process sample

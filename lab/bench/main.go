@@ -118,7 +118,7 @@ func measureAll(ctx context.Context, o options, p programs, out io.Writer) (map[
 	results := make(map[string][]sample)
 	for round := range o.rounds {
 		for _, name := range rotated(o.variants, round) {
-			s, err := measure(ctx, o.suite.variants[name], p, o.duration, o.suite.small)
+			s, err := measure(ctx, o, name, p)
 			if err != nil {
 				return nil, fmt.Errorf("round %d, %s: %w", round+1, name, err)
 			}

@@ -103,8 +103,8 @@ func (b bed) close() error {
 }
 
 // measure connects the LANs without a line between the gateways, and measures.
-func measure(ctx context.Context, v variant, p programs, duration time.Duration, small bool) (s sample, err error) {
-	b, err := v.connect(ctx, line{}, p)
+func measure(ctx context.Context, o options, name string, p programs) (s sample, err error) {
+	b, err := o.suite.variants[name].connect(ctx, line{}, p)
 	if err != nil {
 		return s, err
 	}
@@ -114,12 +114,13 @@ func measure(ctx context.Context, v variant, p programs, duration time.Duration,
 		return s, err
 	}
 	s.rttMed, s.rttP99 = generated.Percentile(idle, 50), generated.Percentile(idle, 99)
-	if err := b.throughput(ctx, duration, &s); err != nil {
+	if err := b.throughput(ctx, flowLength(name, judgedByRate, o.duration), &s); err != nil {
 		return s, fmt.Errorf("%w%s", err, b.logs())
 	}
-	if !small {
+	if !o.suite.small {
 		return s, nil
 	}
+	duration := o.duration
 	if err := errors.Join(b.loaded(ctx, duration, &s), b.small(ctx, duration, &s), b.forwarded(ctx, duration/2, &s), b.resident(&s)); err != nil {
 		return s, fmt.Errorf("%w%s", err, b.logs())
 	}

@@ -44,7 +44,8 @@ func parse(args []string) (options, error) {
 	o := options{args: args, rtts: longRTTs, peers: hubSizes, forms: formNames()}
 	flags := flag.NewFlagSet("bench", flag.ContinueOnError)
 	flags.IntVar(&o.rounds, "rounds", 5, "rounds over all variants")
-	flags.DurationVar(&o.duration, "duration", time.Second, "length of one throughput measurement in the section lan; those of the other sections are multiples of it")
+	flags.DurationVar(&o.duration, "duration", time.Second,
+		"length of the shortest throughput measurement; the others are multiples of it, five times for those with a goal")
 	flags.BoolVar(&o.bind, "bind", true, "compare our Bind with the library's as well")
 	flags.BoolVar(&o.quick, "quick", false, "smoke test: one round of 300 ms each; the figures mean nothing")
 	flags.StringVar(&o.out, "out", defaultOut, "file whose generated part is replaced; empty: none; quick and partial runs, and those with -earlier, need it to be given")
@@ -211,7 +212,7 @@ func subset(kind, list string, all []string) ([]string, error) {
 
 // limit is how long a whole run may take. Each step has its own timeout; this one ends a run that hangs in spite of them.
 func (o options) limit() time.Duration {
-	one := upTimeout + 20*time.Second + 30*o.duration
+	one := upTimeout + 20*time.Second + (30+time.Duration(len(flows)+len(forms))*judgedFactor)*o.duration
 	measurements := time.Duration(o.rounds * (len(o.variants) + len(o.shaped) + len(o.costed)))
 	limit := 10 * time.Minute
 	for _, s := range o.sections {
