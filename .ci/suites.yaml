@@ -430,7 +430,7 @@ suites:
   - name: e2e-openvpn-alike
     tier: heavy
     help: meshd behaves like the distribution's OpenVPN for SERVERS (40) generated servers from SEED (1) on; root, minutes
-    about: meshd lab/demo/alike README.md
+    about: meshd lab/demo/alike docs/migrate-from-openvpn.md
     needs: ip make-cadir nft openvpn
     builds: bin/meshd
     run: netns_run ./lab/demo/alike -meshd bin/meshd -servers "${SERVERS:-40}" -seed "${SEED:-1}"
@@ -871,7 +871,7 @@ suites:
     run: WRITE_LIMITS=1 go test -count=1 -run ManualHasTheSizeLimits ./overlay/core
 
   # ---- Measurements. Most rewrite a table in docs/dev/benchmarks.md; DOCS=DIR names a copy to write to.
-  # They are no promise to users: see CONTRIBUTING.md.
+  # They are no promise to users: see docs/dev/conventions.md.
 
   - name: bench
     tier: manual

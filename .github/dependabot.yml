@@ -16,7 +16,7 @@ updates:
       go:
         patterns: ["*"]
     ignore:
-      # gVisor has no releases and no stable API; see docs/reference/library.md.
+      # gVisor has no releases and no stable API; see docs/library.md.
       - dependency-name: gvisor.dev/gvisor
       # This version must be that of tsnet; see .ci/newer-gvisor.
       - dependency-name: github.com/tailscale/wireguard-go

@@ -1,6 +1,6 @@
 // Package planet describes the network between sites over time: latency, loss, bandwidth and outages.
 // A Planet is such a trace. It is recorded in a mesh or written by hand, and replayed in a mesh, in
-// network namespaces or in virtual time. docs/wan-emulation.md describes its file.
+// network namespaces or in virtual time. docs/testbed/planet.md describes its file.
 //
 // Terms:
 //   - A Link is the impairment of one direction between two sites. A Change replaces a Link at a time in the trace.

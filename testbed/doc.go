@@ -2,5 +2,5 @@
 // They have no promise of stability: any release may change or remove their names. The commands, the experiment file,
 // the Planet resource and stored results are what stays compatible.
 //
-// The glossary in docs/testbed/README.md defines the terms that these packages share.
+// The glossary in docs/concepts.md defines the terms that these packages share.
 package testbed

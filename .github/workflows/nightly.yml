@@ -22,7 +22,7 @@ jobs:
       fail-fast: false
       matrix:
         # lab/kubelab needs cgroup v1, which GitHub's runners lack. That excludes demo-packages, the rest of
-        # shard 3, and shard 4. CONTRIBUTING.md requires those suites before a tag.
+        # shard 3, and shard 4. docs/dev/conventions.md requires those suites before a tag.
         include:
           - { shard: 1, suites: SHARD=1 SKIP=demo-packages }
           - { shard: 2, suites: SHARD=2 }

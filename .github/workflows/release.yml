@@ -41,7 +41,7 @@ jobs:
         uses: actions/attest-build-provenance@v4
         with:
           subject-path: dist/SHA256SUMS
-      - name: Verify the files as docs/reference/release-files.md says
+      - name: Verify the files as docs/install.md says
         working-directory: dist
         env:
           BUNDLE: ${{ steps.attest.outputs.bundle-path }}

@@ -19,7 +19,7 @@ import (
 )
 
 // youngestFlow is the least age of the flows at a crash. The gateways of a pair copy their conntrack entries every second,
-// and a younger flow may lose its direction (docs/reference/policy.md).
+// and a younger flow may lose its direction (docs/policy.md).
 const youngestFlow = 3 * time.Second
 
 // checkStateSync reports a standby that does not get the conntrack entries of the connections that its LAN has opened.

@@ -960,7 +960,7 @@ func TestRecordFloodOfAMemberIsLimitedAndTheNewestStands(t *testing.T) {
 			}
 			return true
 		})
-		const burst = 10 // docs/reference/security.md, Resource limits
+		const burst = 10 // docs/security.md, Resource limits
 		allowed := burst + uint64(time.Since(start).Seconds()) + 1
 		for i := range 3 {
 			if got := count(w.meshes[i], "record.accepted") - before[i]; got > allowed {

@@ -80,7 +80,7 @@ type Config struct {
 	MTU int
 
 	// SocketMemory limits the bytes by which all TCP buffers of DeviceNetstack together grow beyond their minimum
-	// (docs/reference/sockets.md). Zero means 128 MiB, or less on a small machine. Ignored by other devices.
+	// (docs/library.md). Zero means 128 MiB, or less on a small machine. Ignored by other devices.
 	SocketMemory int
 
 	// Port is the UDP port; zero means DefaultPort for a TUN device and a
@@ -140,7 +140,7 @@ type Config struct {
 	ACL []string
 
 	// Strict keeps other gateways, including issuers, from widening what enters or leaves this site. For example, a strict
-	// gateway does not announce a new grant by itself. docs/reference/overrides.md lists the defaults that Strict replaces.
+	// gateway does not announce a new grant by itself. docs/access.md lists the defaults that Strict replaces.
 	Strict bool
 
 	// TrustEphemeral lists the sites whose ephemeral members may request here what permanent members

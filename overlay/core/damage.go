@@ -40,7 +40,7 @@ func (m *Mesh) warnOfDamage(roles ...state.Role) {
 	}
 	m.report.Set(check.RevocationsMissing, finding.Finding{
 		Cause: "this gateway has lost its revocations, and opens no tunnel until its peers have restored them",
-		Fix:   "start the issuers of this organisation, or gateways of two of its sites (docs/reference/security.md)",
+		Fix:   "start the issuers of this organisation, or gateways of two of its sites (docs/trust.md)",
 	})
 }
 
@@ -50,7 +50,7 @@ var damageFindings = map[state.Role]finding.Finding{
 	state.Replicated: {Cause: "this gateway has started without a file whose content its peers restore", Fix: "check the disk"},
 	state.Local: {
 		Cause: "this gateway has started without a file that no peer has",
-		Fix:   "check the disk, and look up the file in docs/reference/security.md; restore or delete it, and restart meshd",
+		Fix:   "check the disk, and look up the file in docs/reference/requirements.md; restore or delete it, and restart meshd",
 	},
 }
 

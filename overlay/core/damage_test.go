@@ -19,7 +19,7 @@ import (
 
 func TestManualGivesEveryFileItsRole(t *testing.T) {
 	t.Parallel()
-	page, err := os.ReadFile("../../docs/reference/security.md")
+	page, err := os.ReadFile("../../docs/reference/requirements.md")
 	if err != nil {
 		t.Fatal(err)
 	}

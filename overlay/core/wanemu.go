@@ -7,7 +7,7 @@ import (
 	"github.com/planetmesh/planetmesh/planet"
 )
 
-// TestBed emulates WAN conditions such as latency and loss between sites, and measures them (docs/wan-emulation.md).
+// TestBed emulates WAN conditions such as latency and loss between sites, and measures them (docs/testbed/planet.md).
 // Safe for concurrent use.
 type TestBed struct{ m *Mesh }
 

@@ -38,7 +38,7 @@
 //
 // If a program ends without [Gateway.Close], its peers reset its connections within a minute, also at the hosts of LANs.
 // If the program's machine disappears too, a peer that does not write needs a third member outside its LAN to confirm that.
-// docs/reference/sockets.md has the limits.
+// docs/library.md has the limits.
 //
 // # The caller's identity
 //

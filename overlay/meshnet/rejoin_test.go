@@ -150,7 +150,7 @@ func TestCloseEndsAMemberThatIsJoiningAgain(t *testing.T) {
 	})
 }
 
-// The procedure is that of docs/ephemeral.md, Replace or cancel a ticket.
+// The procedure is that of docs/laptops-and-ci.md, Replace or cancel a ticket.
 func TestStartUsesANewEphemeralTicket(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, mesh *testMesh) {
 		go greet(must(mesh.zurich.Listen("tcp", ":80")), "zurich")

@@ -41,5 +41,5 @@
 //   - Keys, IPv6 addresses and ephemeral ports are random.
 //   - In real time, only the faults repeat.
 //
-// docs/wan-emulation.md describes the file. Package overlaytest has NATs, clock skew and large meshes.
+// docs/testbed/planet.md describes the file. Package overlaytest has NATs, clock skew and large meshes.
 package meshtest

@@ -12,7 +12,7 @@ import (
 const maxMappings = 64
 
 // PrefixMapping gives each host of a LAN the address with the same host bits in another prefix of the same length
-// (1:1 NAT, docs/overlapping-lans.md). JSON-stable.
+// (1:1 NAT, docs/routing.md). JSON-stable.
 type PrefixMapping struct {
 	LAN  netip.Prefix `json:"lan"`  // the prefix that the hosts are configured with
 	Mesh netip.Prefix `json:"mesh"` // the prefix that is granted and announced, and that other sites and the ACL use

@@ -27,7 +27,7 @@ func (c streamless) ReadFrom(b []byte) (int, net.Addr, error) {
 	}
 }
 
-// docs/reference/security.md: where streams are dropped, packets go on without the secret. That must hold
+// docs/security.md: where streams are dropped, packets go on without the secret. That must hold
 // at whatever moment the streams end, also between the two sides taking the secret.
 func TestPacketsGoOnWhereStreamsEnd(t *testing.T) {
 	testwait.Long(t)

@@ -6,6 +6,7 @@ docs_dir: ../../docs
 site_dir: ../../bin/site
 strict: true
 hooks: [hooks.py]
+extra_css: [assets/manual.css]
 
 # The pages load nothing from other servers. With repo_url or a font, the theme would ask GitHub or Google.
 extra:

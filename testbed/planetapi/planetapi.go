@@ -81,7 +81,7 @@ type Site struct {
 }
 
 // Link is an entry of a planet file's links. From the time At on, it replaces all properties of the link between two
-// sites, in both directions unless OneWay is set. docs/reference/planet-files.md describes the properties.
+// sites, in both directions unless OneWay is set. docs/reference/planet-resource.md describes the properties.
 type Link struct {
 	At           string `json:"at,omitempty"`
 	From         string `json:"from"`

@@ -101,7 +101,7 @@ var (
 	StateDamaged = declare(stateSubject, Check{
 		name:  "state-damaged",
 		cause: "The gateway has started without a damaged file.",
-		fix:   "Check the disk. Restore or delete [the file](security.md#keys-on-disk), and restart meshd.",
+		fix:   "Check the disk. Restore or delete [the file](requirements.md#the-state-directory), and restart meshd.",
 	})
 	StateInUse = declare(stateSubject, Check{
 		name:  "state-in-use",
@@ -110,7 +110,7 @@ var (
 	})
 	RevocationsMissing = declare(stateSubject, Check{
 		name:  "revocations-missing",
-		cause: "The gateway has [lost its revocations](security.md#lost-revocations), and opens no tunnel until peers restore them.",
+		cause: "The gateway has [lost its revocations](../trust.md#lost-revocations), and opens no tunnel until peers restore them.",
 		fix:   "Start the issuers of the organisation, or gateways of two of its sites.",
 	})
 	KeyExposed = declare(stateSubject, Check{
@@ -336,7 +336,7 @@ var (
 	})
 	BackupUplink = declare(peerSubject, Check{
 		name:  "backup-uplink",
-		cause: "Tunnels run on the [backup uplink](paths.md#failover).",
+		cause: "Tunnels run on the [backup uplink](../nat.md#multi-wan-uplink-failover).",
 		fix:   "Repair the preferred uplink. meshd returns to that uplink by itself.",
 	})
 	BypassRoutes = declare(peerSubject, Check{
@@ -397,12 +397,12 @@ var (
 	})
 	OldGateway = declare(peerSubject, Check{
 		name:  "old-gateway",
-		cause: "A member runs a release before 0.6.0. The commands whose effect it may not enforce fail.",
-		fix:   "[Upgrade](../upgrading.md) that member to 0.6.0, or remove it.",
+		cause: "A member runs a release that is too old for this mesh. The commands whose effect it may not enforce fail.",
+		fix:   "[Upgrade](../upgrading.md) that member, or remove it.",
 	})
 	Leaf = declare(peerSubject, Check{
 		name:  "leaf",
-		cause: "This [leaf](../leaves.md) reaches no gateway that serves leaves, so its sessions end.",
+		cause: "This [leaf](../leaves.md#leaf-members) reaches no gateway that serves leaves, so its sessions end.",
 		fix:   "Start such a gateway, or restore the path to that gateway.",
 	})
 	LeafSessions = declare(peerSubject, Check{
@@ -422,7 +422,7 @@ var (
 	PacketDrops = declare(lossSubject, Check{
 		name:  "packet-drops",
 		cause: "meshd has dropped 100 or more packets for one reason since its start.",
-		fix:   "If the count still rises, follow the printed fix for that [reason](queueing.md).",
+		fix:   "If the count still rises, follow the printed fix for that [reason](metrics.md#counters).",
 	})
 	TunnelLoss = declare(lossSubject, Check{
 		name:  "tunnel-loss",
@@ -436,7 +436,7 @@ var (
 	})
 	Impair = declare(lossSubject, Check{
 		name:  "impair",
-		cause: "[WAN emulation](../wan-emulation.md) impairs the packets that this gateway sends.",
+		cause: "[WAN emulation](../testbed/planet.md#between-gateways) impairs the packets that this gateway sends.",
 		fix:   "After the experiment, run `meshd impair clear`.",
 	})
 	MTU = declare(lossSubject, Check{
@@ -461,7 +461,7 @@ var (
 	RouteCollision = declare(routeSubject, Check{
 		name:  "route-collision",
 		cause: "A prefix of another site is not installed, for example because it overlaps a network of this host.",
-		fix:   "Renumber or [map](../overlapping-lans.md) one of the networks, or correct `accept`.",
+		fix:   "Renumber or [map](../routing.md#overlapping-lans) one of the networks, or correct `accept`.",
 	})
 	RouteConflict = declare(routeSubject, Check{
 		name:  "route-conflict",
@@ -481,7 +481,7 @@ var (
 	LeakBlocked = declare(routeSubject, Check{
 		name:   "leak-blocked",
 		cause:  "This host routes all packets for other sites to an uplink, where meshd drops them because they are not encrypted.",
-		fix:    "Correct the routing rule that diverts [those packets](routing.md#packets-never-follow-the-default-route).",
+		fix:    "Correct the routing rule that diverts [those packets](../routing.md#packets-never-follow-the-default-route).",
 		effect: Fails,
 	})
 	LeakDropped = declare(routeSubject, Check{
@@ -518,7 +518,7 @@ var (
 	})
 	RouteSet = declare(routeSubject, Check{
 		name:  "route-set",
-		cause: "A [route set](routing.md#route-sets) is not in effect.",
+		cause: "A [route set](../routing.md#route-sets) is not in effect.",
 		fix:   "Replace or delete the set with `meshd routeset`, or change the configuration.",
 	})
 	LearnedRoutes = declare(routeSubject, Check{
@@ -533,7 +533,7 @@ var (
 	})
 	Exit = declare(routeSubject, Check{
 		name:   "exit",
-		cause:  "`offerExit` or `exitNode` has no effect, or the [exit node](routing.md#exit-nodes) does not reach the internet.",
+		cause:  "`offerExit` or `exitNode` has no effect, or the [exit node](../exit-nodes.md) does not reach the internet.",
 		fix:    "Check that the exit has the grant `--exit`, `offerExit: true` and a default route, and that its firewall forwards.",
 		effect: FailsWithExitNode,
 	})
@@ -781,7 +781,7 @@ var (
 	})
 	RouterRoutes = declare(attachmentSubject, Check{
 		name:   "router-routes",
-		cause:  "The mesh has a prefix outside the [blackhole routes](openvpn.md#later-sites) of an attached router.",
+		cause:  "The mesh has a prefix outside the [blackhole routes](../openvpn.md#later-sites) of an attached router.",
 		fix:    "Check that the router sends that prefix into its tunnel.",
 		effect: FailsAsWarning,
 	})
@@ -797,7 +797,7 @@ var (
 	})
 	OpenVPNServer = declare(attachmentSubject, Check{
 		name:  "openvpn-server",
-		cause: "An [OpenVPN server](openvpn-server.md) does not run.",
+		cause: "An [OpenVPN server](openvpn.md#the-server) does not run.",
 		fix: "Run `meshd check`, and correct the file that it names, or stop the program that has the port. Then run `meshd " +
 			"reload`.",
 	})

@@ -7,13 +7,13 @@ import (
 )
 
 func TestLinkFollowsTheWantedValue(t *testing.T) {
-	const page = "https://github.com/planetmesh/planetmesh/blob/main/docs/reference/schemas.md"
+	const page = "https://github.com/planetmesh/planetmesh/blob/main/docs/reference/configuration.md"
 	got := &Schema{Properties: map[string]*Schema{"size": {Description: "a number"}, "lid": {}}}
 	want := &Schema{Properties: map[string]*Schema{
 		"size": {Description: "a number\n\nThe reference describes size: " + page},
 		"lid":  {Description: "The reference describes lid: " + page},
 	}}
-	if diff := cmp.Diff(want, got.LinkKeys("schemas")); diff != "" {
+	if diff := cmp.Diff(want, got.LinkKeys("configuration")); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
 	}
 }

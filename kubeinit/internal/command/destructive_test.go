@@ -26,9 +26,10 @@ var (
 
 // A new command or flag fails this test until it is declared harmless, or is behind the guard and in the manual.
 func TestEveryCommandAndFlagIsHarmlessOrListed(t *testing.T) {
-	text := mustReadText(t, "../../../docs/reference/kubeinit-safety.md")
-	page, _, _ := strings.Cut(text, "\n## Backup first")
-	_, outputs, _ := strings.Cut(text, "\n## Output files")
+	_, text, _ := strings.Cut(mustReadText(t, "../../../docs/kubernetes/operations.md"), "\n## Destructive actions\n")
+	page, _, _ := strings.Cut(text, "\n### Backup first")
+	_, outputs, _ := strings.Cut(text, "\n### Output files")
+	outputs, _, _ = strings.Cut(outputs, "\n#")
 	inTable := func(section, command string) bool {
 		return regexp.MustCompile("(?m)^\\| [^|]*`" + command + "[` ]").MatchString(section)
 	}

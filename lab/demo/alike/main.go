@@ -1,7 +1,7 @@
 //go:build linux
 
 // Command alike is make e2e-openvpn-alike. For each generated server, the same real clients run against the distribution's
-// OpenVPN and then against meshd, which takes over by the commands of the README. Everything that the clients, the hosts
+// OpenVPN and then against meshd, which takes over by the commands of the guide. Everything that the clients, the hosts
 // and a script can observe must be equal. Then easy-rsa adds a client and revokes another.
 package main
 
@@ -65,16 +65,17 @@ func run(ctx context.Context, out io.Writer) error {
 	return errors.New("meshd differs from OpenVPN; SEED=N SERVERS=1 repeats one server")
 }
 
-// readCommands returns the commands of the README that precede the switch of the services.
+// readCommands returns the commands of the guide that precede the switch of the services.
 func readCommands() (string, error) {
-	readme, err := os.ReadFile("README.md")
-	_, section, _ := strings.Cut(string(readme), "\n## Replace an OpenVPN server\n")
+	const guide = "docs/migrate-from-openvpn.md"
+	text, err := os.ReadFile(guide)
+	_, section, _ := strings.Cut(string(text), "\n## The short way\n")
 	_, firstBlock, _ := strings.Cut(section, "\n\n    ")
 	commands, _, _ := strings.Cut(firstBlock, "\n\n")
 	if !strings.Contains(commands, "meshd openvpn --import") {
-		return "", errors.Join(err, errors.New("README.md lacks the commands that replace a server"))
+		return "", errors.Join(err, errors.New(guide+" lacks the commands that replace a server"))
 	}
-	return commands, nil
+	return strings.ReplaceAll(commands, "vpn$ ", ""), nil
 }
 
 // runBatch leaves the result of each trial in that trial.

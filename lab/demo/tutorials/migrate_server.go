@@ -52,6 +52,8 @@ func followServerMigration(ctx context.Context, r *reader, meshd string) error {
 }
 
 func (m *serverMigration) perform(ctx context.Context) error {
+	// The guide begins with a short way for another server, which make e2e-openvpn-alike follows.
+	m.steps = slices.DeleteFunc(m.steps, func(s step) bool { return s.prompt == "vpn" })
 	var cuts []int
 	for _, text := range []string{"meshd openvpn --import", "meshRoutes", "revoke dora", "openvpn-client@"} {
 		cuts = append(cuts, slices.IndexFunc(m.steps, func(s step) bool { return strings.Contains(s.command, text) }))

@@ -88,7 +88,7 @@ func TestLinksOfPagesLeadSomewhere(t *testing.T) {
 }
 
 // Comments cite a page, a numbered section of it, or a heading: "docs/dev/protocol.md,
-// section 2", "docs/reference/security.md, Clocks".
+// section 2", "docs/security.md, Clocks".
 func TestCommentsCitePagesAndHeadingsThatExist(t *testing.T) {
 	var (
 		comment = regexp.MustCompile(`//\s*(.*)`)

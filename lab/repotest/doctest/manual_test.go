@@ -37,18 +37,64 @@ func prose(page string) string {
 
 func TestIndexIsOrderedByReaderAndHasEveryPage(t *testing.T) {
 	pages := manual(t)
-	want := []string{"For mesh operators", "For Go developers", "For cluster administrators", "For researchers", "Reference", "Internals"}
+	want := []string{"Start", "Connect", "OpenVPN", "Control access", "Operate", "Go library", "Kubernetes", "Test bed", "Reference"}
 	if got := headings(pages["docs/README.md"])[1:]; !slices.Equal(got, want) {
 		t.Errorf("docs/README.md has the parts %q, want %q", got, want)
 	}
 	for name := range pages {
-		index := "docs/README.md"
-		if path.Dir(name) == "docs/decisions" {
-			index = "docs/decisions/README.md"
-		}
-		link, below := strings.CutPrefix(name, path.Dir(index)+"/")
-		if below && name != index && !strings.Contains(pages[index], "]("+link+")") {
+		index := indexOf(name)
+		link, _ := filepath.Rel(path.Dir(index), name)
+		if index != "" && !strings.Contains(pages[index], "]("+filepath.ToSlash(link)+")") {
 			t.Errorf("%s does not list %s", index, name)
+		}
+	}
+}
+
+// indexOf returns the page that must list a page, or "" if none must.
+func indexOf(name string) string {
+	switch dir := path.Dir(name); {
+	case dir == ".", name == "docs/README.md":
+		return ""
+	case name == "docs/decisions/README.md":
+		return "docs/dev/README.md"
+	case path.Base(name) != "README.md" && slices.Contains([]string{"docs/decisions", "docs/dev", "docs/testbed"}, dir):
+		return dir + "/README.md"
+	}
+	return "docs/README.md"
+}
+
+// isInternal reports whether a page is for contributors.
+func isInternal(name string) bool {
+	return strings.HasPrefix(name, "docs/dev/") || strings.HasPrefix(name, "docs/decisions/")
+}
+
+// The other pages describe today's product.
+func TestOnlyThePagesOnUpgradesNameARelease(t *testing.T) {
+	release := regexp.MustCompile(`(?m)^(?:.*[^0-9.v])?0\.[1-9][0-9]*\.0\b.*`)
+	for name, page := range manual(t) {
+		if isInternal(name) || name == "docs/upgrading.md" || name == "CHANGELOG.md" {
+			continue
+		}
+		for _, line := range release.FindAllString(page, -1) {
+			t.Errorf("%s names a release; move the statement to docs/upgrading.md: %s", name, line)
+		}
+	}
+}
+
+// A mesh from the README and a mesh from the tutorial begin with the same settings.
+func TestReadmeHasTheCommandsOfTheTutorial(t *testing.T) {
+	pages := manual(t)
+	_, recipe, _ := strings.Cut(pages["README.md"], "\n## Two sites in five minutes\n")
+	recipe, _, _ = strings.Cut(recipe, "\n## ")
+	commands := regexp.MustCompile(`(?m)^    ((?:apt|meshd|systemctl) .*\n)`).FindAllStringSubmatch(recipe, -1)
+	if len(commands) < 6 {
+		t.Fatalf("found %d commands in the README, want at least 6", len(commands))
+	}
+	rest := pages["docs/tutorial.md"]
+	for _, command := range commands {
+		var found bool
+		if _, rest, found = strings.Cut(rest, "$ "+command[1]); !found {
+			t.Fatalf("the tutorial lacks %q, or has another order", command[1])
 		}
 	}
 }
@@ -63,16 +109,19 @@ func TestStandardTermsLeadToTheirPage(t *testing.T) {
 			[]string{"NAT traversal", "hole punching", "STUN", "CGNAT", "relay", "failover", "multi-WAN", "uplink failover", "endpoint discovery", "port mapping", "MTU", "fragmentation", "hold-down", "backoff"},
 			[]string{"next hop", "symmetric NAT"},
 		},
-		"docs/keepalived.md":             {[]string{"high availability", "VRRP", "failover", "standby", "drain"}, []string{"hold-down"}},
-		"docs/policy.md":                 {[]string{"access control", "ACL"}, []string{"firewall"}},
-		"docs/trust.md":                  {[]string{"certificate", "revocation", "revoke", "key rotation", "recovery", "audit log"}, []string{"certificate authority", "root CA", "intermediate CA", "renew", "replicate"}},
-		"docs/organisations.md":          {[]string{"offline root CA", "multi-party", "M of N"}, []string{"certificate signing request"}},
+		"docs/keepalived.md": {[]string{"high availability", "VRRP", "failover", "standby", "drain"}, []string{"hold-down"}},
+		"docs/policy.md":     {[]string{"access control", "ACL"}, []string{"firewall"}},
+		"docs/trust.md": {
+			[]string{"certificate", "revocation", "revoke", "key rotation", "recovery", "audit log", "offline root CA", "M of N"},
+			[]string{"certificate authority", "root CA", "intermediate CA", "multi-party", "renew", "replicate", "certificate signing request"},
+		},
 		"docs/security.md":               {[]string{"threat model", "audit", "attacker", "post-quantum"}, []string{"unauthenticated host", "denial of service"}},
 		"docs/reference/requirements.md": {[]string{"requirements", "ports", "firewall", "IPv6", "dual-stack"}, nil},
 		"docs/troubleshooting.md":        {[]string{"troubleshooting", "clock skew", "latency", "MTU"}, []string{"fix"}},
-		"docs/operations.md":             {[]string{"systemd", "monitor", "logs", "subnet", "back up"}, nil},
+		"docs/operations.md":             {[]string{"backup", "logs", "subnet", "back up"}, nil},
+		"docs/install.md":                {[]string{"systemd", "container", "Ansible", "uninstall"}, nil},
 		"docs/upgrading.md":              {[]string{"rolling upgrade", "downgrade", "rollback"}, nil},
-		"docs/wan-emulation.md":          {[]string{"WAN emulation", "latency", "loss", "bandwidth"}, nil},
+		"docs/testbed/planet.md":         {[]string{"WAN emulation", "latency", "loss", "bandwidth"}, nil},
 		"docs/performance.md":            {[]string{"throughput", "latency", "CPU", "scalability"}, nil},
 		"docs/comparison.md":             {[]string{"Tailscale", "NetBird", "Nebula", "tsnet", "kubespray", "test bed"}, nil},
 		"docs/dev/protocol.md":           {nil, []string{"fragment", "failure report", "encrypted"}},
@@ -168,7 +217,9 @@ func TestLibraryGuideNamesRealIdentifiers(t *testing.T) {
 	declared := tokens(t, token.IDENT, "overlay", "planet")
 	used := regexp.MustCompile(`\b(?:overlay|overlaytest|meshnet|meshtest|planet|[Mm]esh|g|w)\.([A-Z]\w*)`)
 	pages := manual(t)
-	for _, name := range []string{"README.md", "docs/library.md", "docs/reference/library.md", "docs/reference/planet-files.md"} {
+	for _, name := range []string{
+		"README.md", "docs/library.md", "docs/leaves.md", "docs/library-testing.md", "docs/reference/planet-resource.md",
+	} {
 		for _, m := range used.FindAllStringSubmatch(pages[name], -1) {
 			if !slices.Contains(declared, m[1]) {
 				t.Errorf("%s names %s, which is not in the code", name, m[0])

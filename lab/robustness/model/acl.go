@@ -126,7 +126,7 @@ func (m *Model) allows(f scenario.Flow, s scope) bool {
 	return d.allows(func(r *rule) bool { return r.matches(p) })
 }
 
-// Source returns the source address that a flow has in the mesh. docs/reference/routing.md has that of containers.
+// Source returns the source address that a flow has in the mesh. docs/routing.md has that of containers.
 func (m *Model) Source(f scenario.Flow) netip.Addr {
 	s := f.From.Site
 	switch {

@@ -116,7 +116,7 @@ func (h History) NoRoute(a, b, at int) bool {
 	})
 }
 
-// The bounds of docs/reference/paths.md, section "Recovery".
+// The bounds of docs/nat.md, section "Recovery".
 const (
 	Bound       = 30 * time.Second
 	LongerBound = 2 * time.Minute

@@ -20,8 +20,15 @@ func readDoc(t *testing.T, name string) string {
 }
 
 func TestDocumentedConfigurationHasNoFaults(t *testing.T) {
-	for name, least := range map[string]int{"reference/configuration.md": 3, "reference/openvpn-server.md": 1, "wireguard.md": 2, "keepalived.md": 1, "wan-emulation.md": 1, "rootless.md": 2, "monitoring.md": 1} {
-		blocks := strings.Split(readDoc(t, name), "```yaml\n")[1:]
+	for name, least := range map[string]int{
+		"reference/configuration.md": 3, "reference/openvpn.md": 3, "wireguard.md": 2, "keepalived.md": 1, "testbed/planet.md": 1,
+		"laptops-and-ci.md": 3, "monitoring.md": 1, "access.md": 2, "nat.md": 2, "dns.md": 1, "exit-nodes.md": 3, "queueing.md": 2,
+	} {
+		page := readDoc(t, name)
+		if _, gateways, isShared := strings.Cut(page, "\n## Between gateways\n"); isShared { // the part before has Kubernetes objects
+			page = gateways
+		}
+		blocks := strings.Split(page, "```yaml\n")[1:]
 		if len(blocks) < least {
 			t.Errorf("docs/%s has %d yaml blocks, want at least %d", name, len(blocks), least)
 		}
@@ -39,8 +46,9 @@ func TestDocumentedCommandsAndFlagsExist(t *testing.T) {
 	flag := regexp.MustCompile(`--([a-z-]+)`)
 	for _, name := range []string{
 		"../README.md", "tutorial.md", "reference/configuration.md", "operations.md", "troubleshooting.md", "upgrading.md", "trust.md",
-		"organisations.md", "policy.md", "keepalived.md", "nat.md", "wireguard.md", "wan-emulation.md", "rootless.md",
+		"organisations.md", "policy.md", "keepalived.md", "nat.md", "wireguard.md", "testbed/planet.md", "laptops-and-ci.md",
 		"dns.md", "exit-nodes.md", "migrate-from-openvpn.md", "migrate-tunnels.md",
+		"migrate-routers.md", "install.md", "access.md", "routing.md",
 	} {
 		matches := command.FindAllStringSubmatch(readDoc(t, name), -1)
 		if len(matches) < 3 {

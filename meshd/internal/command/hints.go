@@ -76,7 +76,7 @@ func hintFor(err error, p *paths) string {
 	}
 	if overlap, ok := errors.AsType[*core.OverlapError](err); ok {
 		return fmt.Sprintf("renumber the LAN, or ask site %s to release %v; to keep both LANs, grant each site an unused prefix of that length, "+
-			"and put \"map: {%v: THAT_PREFIX}\" into its meshd.yaml (docs/overlapping-lans.md); "+
+			"and put \"map: {%v: THAT_PREFIX}\" into its meshd.yaml (docs/routing.md#overlapping-lans); "+
 			"if both sites announce the prefix already, meshd routes shows which site owns it; "+
 			"if it is the same LAN, join with --prefix none, and use meshd grants move", overlap.Site, overlap.Other, overlap.Prefix)
 	}

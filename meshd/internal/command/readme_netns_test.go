@@ -56,10 +56,14 @@ type newUser struct {
 	meshd string
 }
 
+// installation stands in for the package. Its systemctl knows the one command of the pages.
+const installation = `for d in /var/lib /var/log /etc; do mount -t tmpfs tmpfs $d; done; mkdir bin; ln -s "$meshd" bin/meshd
+echo '[ "$*" = "enable --now meshd" ] && meshd run 2>>/var/log/meshd.log &' >bin/systemctl; chmod +x bin/systemctl`
+
 // prepare gives a host a disk of its own, with the program installed.
 func (s newUser) prepare(h *netlab.Host) {
 	s.t.Helper()
-	code, _, stderr := shell(s.t, h, s.meshd, `for d in /var/lib /var/log /etc; do mount -t tmpfs tmpfs $d; done; mkdir bin; ln -s "$meshd" bin/meshd`)
+	code, _, stderr := shell(s.t, h, s.meshd, installation)
 	if code != 0 {
 		s.t.Fatalf("prepare %s: %s", h.Name(), stderr)
 	}
@@ -102,10 +106,10 @@ func shows(screen, page string) (missing string) {
 	return ""
 }
 
-// readmeBlocks returns the indented blocks of a section of the README.
-func readmeBlocks(t *testing.T, heading string) []string {
+// codeBlocks returns the indented blocks of a section of a page.
+func codeBlocks(t *testing.T, page, heading string) []string {
 	t.Helper()
-	b, err := os.ReadFile(filepath.Join("../../..", "README.md"))
+	b, err := os.ReadFile(filepath.Join("../../..", page))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -122,10 +126,11 @@ var ticketLine = regexp.MustCompile(`(?m)^pm1-.*$`)
 
 func TestNewUserJoinsTwoSitesByTheReadme(t *testing.T) {
 	t.Parallel()
-	blocks := readmeBlocks(t, "Two sites in five minutes")
-	if len(blocks) != 5 {
-		t.Fatalf("%d blocks, want the first site, join, the start, and the status in two:\n%q", len(blocks), blocks)
+	blocks := codeBlocks(t, "README.md", "Two sites in five minutes")
+	if len(blocks) != 6 {
+		t.Fatalf("%d blocks, want the package, the first site, join, the start, and the status in two:\n%q", len(blocks), blocks)
 	}
+	blocks = blocks[1:] // make e2e-tutorials installs the package
 	w := netlabtest.Start(t, newReadmeTopology())
 	s := newUser{t, program(t)}
 	s.prepare(w.Host("zurich"))
@@ -169,7 +174,7 @@ func TestNewUserJoinsTwoSitesByTheReadme(t *testing.T) {
 func (s newUser) joinOrganisations(w *netlab.World) {
 	s.prepare(w.Host("kyoto"))
 	var ticket string
-	for line := range strings.Lines(strings.Join(readmeBlocks(s.t, "Join organisations"), "")) {
+	for line := range strings.Lines(strings.Join(codeBlocks(s.t, "docs/organisations.md", "Add an organisation"), "")) {
 		host, command, _ := strings.Cut(line, "$ ")
 		withoutTerminal := strings.Replace(command, "meshd policy set", "meshd policy set --yes", 1)
 		screen := s.types(w.Host(host), withoutTerminal, ticket+"\n")

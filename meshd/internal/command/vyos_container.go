@@ -24,7 +24,7 @@ func (v *vyosCommand) printContainer(cmd *cobra.Command, args []string) error {
 	release, err := vyos.ParseVersion(v.version)
 	hasContainers := err == nil && release >= vyos.V14
 	if v.version != "" && !hasContainers {
-		errs.add("--container needs --vyos-version 1.4 or 1.5; docs/platforms.md says how to attach an older router")
+		errs.add("--container needs --vyos-version 1.4 or 1.5; docs/install.md says how to attach an older router")
 	}
 	if err := errs.usage(); err != nil {
 		return err

@@ -51,7 +51,8 @@ func (s *Server) fail(w http.ResponseWriter, err error) {
 			body.Hint = status.issuerHint()
 		}
 	case errors.Is(err, core.ErrNotSigner):
-		body.Hint = "run this on a signer, which meshd policy show names, or run meshd issuer add GATEWAY there; if all signers are lost: docs/reference/overrides.md"
+		body.Hint = "run this on a signer, which meshd policy show names, or run meshd issuer add GATEWAY there; " +
+			"if all signers are lost: docs/organisations.md"
 	case errors.Is(err, core.ErrNoAuthority):
 		body.Hint = s.trustStatus().rootKeyHint("meshd certificate request --help")
 	}

@@ -55,7 +55,7 @@ func warning(unrouted []netip.Prefix, connected []network, gateway string) strin
 		"If it lies behind the default router, add a route for it through that router. "+
 		"A server without a LAN needs an address, also at boot: %s. "+
 		"To have another prefix granted, run on an issuer: meshd grants add %s CIDR. "+
-		`If it stands for a LAN that another site has too, put "map: {LAN_PREFIX: %s}" into meshd.yaml (docs/overlapping-lans.md)`,
+		`If it stands for a LAN that another site has too, put "map: {LAN_PREFIX: %s}" into meshd.yaml (docs/routing.md#overlapping-lans)`,
 		strings.Join(prefixes, ", "), cmp.Or(strings.Join(networks, ", "), "no network at all"), addAddress(unrouted[0]), gateway, prefixes[0])
 }
 

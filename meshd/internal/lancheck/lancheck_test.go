@@ -21,7 +21,8 @@ func TestPrefixThatLeadsNowhereIsNamed(t *testing.T) {
 		"If it lies behind the default router, add a route for it through that router. " +
 		"A server without a LAN needs an address, also at boot: ip address add 192.168.21.1/32 dev lo. " +
 		"To have another prefix granted, run on an issuer: meshd grants add gw-20 CIDR. " +
-		`If it stands for a LAN that another site has too, put "map: {LAN_PREFIX: 192.168.21.0/24}" into meshd.yaml (docs/overlapping-lans.md)`
+		`If it stands for a LAN that another site has too, ` +
+		`put "map: {LAN_PREFIX: 192.168.21.0/24}" into meshd.yaml (docs/routing.md#overlapping-lans)`
 	if diff := cmp.Diff(want, warning(lost, have, "gw-20")); diff != "" {
 		t.Error(diff)
 	}

@@ -46,7 +46,7 @@ const (
 // Criterion is something that a valid run meets.
 type Criterion string
 
-// The criteria. docs/reference/experiments.md has their thresholds.
+// The criteria. docs/testbed/results.md has their thresholds.
 const (
 	Planet      Criterion = "planet"
 	Delay       Criterion = "delay"

@@ -3,7 +3,7 @@
 // Each pod sends echo probes to the other pods.
 // The timeline of a Planet consists of steps, between which links change. Compare groups the probes by their
 // pair of pods and by the setting that the pair's link had in the probe's step, and gives each group a verdict.
-// docs/reference/experiments.md lists the tolerances.
+// docs/testbed/results.md lists the tolerances.
 package rtt
 
 import (

@@ -81,7 +81,7 @@ func NewSender() *Sender {
 // Now is the clock of the queues. It never returns 0, which stands for "no time".
 func (s *Sender) Now() time.Duration { return time.Since(s.began) + 1 }
 
-// Counters returns the drops by reason, and the ECN marks. The names are stable: docs/reference/queueing.md explains them.
+// Counters returns the drops by reason, and the ECN marks. The names are stable: docs/reference/metrics.md explains them.
 func (s *Sender) Counters() (byName map[string]uint64, drops, marks uint64) {
 	codel := s.drops[fq.Congested].Load()
 	overflow := s.drops[fq.Overflow].Load()

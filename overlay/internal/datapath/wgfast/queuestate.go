@@ -17,7 +17,7 @@ const (
 	sendCounters                        // the number of counters
 )
 
-// sendCounterNames are stable: docs/reference/queueing.md explains them.
+// sendCounterNames are stable: docs/reference/metrics.md explains them.
 var sendCounterNames = [sendCounters]string{
 	dropNoSession:    "no_session",
 	dropNoRoute:      "no_route",

@@ -165,7 +165,8 @@ func (t *tracer) exitFaults() []finding.Finding {
 func (t *tracer) collision(cause string) finding.Finding {
 	f := finding.Finding{
 		Check: check.RouteCollision, Cause: cause,
-		Fix: fmt.Sprintf("see ip route get %v, meshd routes and \"accept:\"; if two networks have these addresses, renumber one, or map both (docs/overlapping-lans.md)", t.Flow.To),
+		Fix: fmt.Sprintf("see ip route get %v, meshd routes and \"accept:\"; "+
+			"if two networks have these addresses, renumber one, or map both (docs/routing.md#overlapping-lans)", t.Flow.To),
 	}
 	r, ok := t.cfg.Host.Facts().Overrides(t.Flow.To, t.prefix)
 	if ok && r.DeleteCommand() != "" && !t.cfg.Reconciler.Site().IsTunnelRoute(r.Interface, r.Prefix) {

@@ -1,4 +1,4 @@
-// Package wanemu adds delay, loss, rate limits and MTU limits to what a gateway sends (docs/wan-emulation.md). It decides
+// Package wanemu adds delay, loss, rate limits and MTU limits to what a gateway sends (docs/testbed/planet.md). It decides
 // which peers may request an impairment and which traffic it matches; package impair shapes the packets.
 //
 // An impairment is one such setting. It has a destination, To, and the properties of the emulated link (planet.Link).

@@ -76,7 +76,7 @@
 // The chains "dns-in", "dns-out" and "dns-unclaimed" share port 53 with other DNS servers. Chain "icmp-errors" serves a
 // gateway without an announced address.
 //
-// The chains "map-in", "map-in-last", "map-out", "map-guard" and "map-transit" translate mapped LANs 1:1 (docs/overlapping-lans.md).
+// The chains "map-in", "map-in-last", "map-out", "map-guard" and "map-transit" translate mapped LANs 1:1 (docs/routing.md).
 //
 // The chains "expiry-in" and "expiry-out" end a peer's access at a given time, also without this process.
 //

@@ -78,7 +78,7 @@ func (v Verdict) String() string {
 	return names[v]
 }
 
-// The rate limit for the record changes of one identity (docs/reference/security.md, Resource limits).
+// The rate limit for the record changes of one identity (docs/security.md, Resource limits).
 const (
 	changesPerSecond = 1
 	changesBurst     = 10

@@ -138,7 +138,7 @@ const (
 	MaxEndpoints = 8
 )
 
-// Tolerance is how far two clocks may differ (docs/reference/security.md, Clocks).
+// Tolerance is how far two clocks may differ (docs/security.md, Clocks).
 const Tolerance = 2 * time.Hour
 
 // EphemeralTolerance replaces Tolerance at the expiry of an ephemeral certificate. It is short, because the name and
@@ -393,7 +393,7 @@ func (d *Delegation) SameOrganisation(other *Delegation) bool {
 
 // Claim decides which of two overlapping grants of different sites owns the addresses. Every gateway compares the same
 // values, and so picks the same winner. A grant within a delegated range wins, then the lower delegation number, then
-// the lower grant number, and then the smaller hash (docs/reference/security.md, Prefix ownership).
+// the lower grant number, and then the smaller hash (docs/security.md, Prefix ownership).
 type Claim struct {
 	Delegation uint64   // Delegation.Number
 	Grant      uint64   // Grant.Number

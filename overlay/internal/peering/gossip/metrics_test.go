@@ -31,7 +31,7 @@ func (s *labelSink) AddSampleWithLabels(key []string, v float32, labels []metric
 	s.SetGaugeWithLabels(key, v, labels)
 }
 
-// docs/reference/library.md promises both the label and the filter.
+// docs/library.md promises both the label and the filter.
 func TestProgramCanTellOurMetricsApartOrBlockThem(t *testing.T) {
 	defer func() { _, _ = metrics.NewGlobal(&metrics.Config{}, new(metrics.BlackholeSink)) }()
 	for _, blocked := range [][]string{nil, {"memberlist"}} {

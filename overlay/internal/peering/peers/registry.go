@@ -314,7 +314,7 @@ func (g *Registry) RemoveRevoked(isRevoked func(trust.Chain) bool) {
 	}
 }
 
-// recordInterval is the interval at which a gateway may change its record (docs/reference/security.md).
+// recordInterval is the interval at which a gateway may change its record (docs/security.md).
 const recordInterval = time.Second
 
 // Run accepts the records that the rate limit deferred, so that the newest takes effect even if no peer resends it.

@@ -99,7 +99,7 @@ func (s *Service) TLSPaths(r *record.Record) []via.Path {
 
 // TLSEndpoints returns the endpoints of a relay whose addresses may be dialled over TLS, and the private addresses that
 // may not. A private address may belong to any local host, so the relay's record is not enough. The address must also be
-// that of a seed, or the address at which the relay last answered a probe (docs/reference/security.md).
+// that of a seed, or the address at which the relay last answered a probe (docs/security.md).
 func (s *Service) TLSEndpoints(r *record.Record) (allowed []netip.AddrPort, refused []netip.Addr) {
 	if r.TLS == 0 || !peers.RelaysFor(r, s.cfg.Self.Chain()) {
 		return nil, nil

@@ -7,7 +7,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
 )
 
-// rules decide which underlay addresses may be a peer's endpoint (docs/reference/security.md). An endpoint is usable if
+// rules decide which underlay addresses may be a peer's endpoint (docs/security.md). An endpoint is usable if
 // it is plausible as the unicast address of a peer, and if packets to it would not be routed into the overlay.
 type rules struct {
 	overlay netip.Prefix // contains all overlay addresses

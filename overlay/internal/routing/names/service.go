@@ -6,7 +6,7 @@
 // only addresses within the certificate's grants count.
 //
 // All other questions are forwarded, by one mechanism with one cache: to the gateways of the site that has the name or is
-// granted its domain, to an exit node, or to the upstream servers of this gateway (docs/reference/dns.md).
+// granted its domain, to an exit node, or to the upstream servers of this gateway (docs/dns.md).
 //
 // # Terms
 //

@@ -1,6 +1,6 @@
 // Package local is the back end that runs experiments on this machine, without root or Kubernetes. It does the work of
 // the workload controllers, the kubelet, the CNI plug-in and the node agent for a subset of their fields.
-// docs/reference/local-back-end.md describes the subset.
+// docs/reference/experiments.md describes the subset.
 //
 // The type machine is the back end, and prepares one run at a time. A run has the validated objects of the experiment,
 // its pods, and an emulator for its Planet. Each pod has a network namespace, and starts its containers in it.

@@ -81,7 +81,8 @@ func readObjects(rendered *manifest.Run) (*objects, error) {
 	for _, s := range all.services {
 		check("Service/"+s.Metadata.Name, all.checkPorts(s.Spec))
 	}
-	return all, cli.Hint(errors.Join(problems...), "docs/reference/local-back-end.md lists the supported fields; --backend cluster has all of Kubernetes")
+	return all, cli.Hint(errors.Join(problems...),
+		"docs/reference/experiments.md lists the supported fields; --backend cluster has all of Kubernetes")
 }
 
 // addSupport decodes and adds an object that pods refer to.
