@@ -77,7 +77,9 @@ func (m Mesh) resolve(w Who, own []record.Client) (out []Who) {
 			switch {
 			case c.Name != name:
 			case slices.Contains(own, c):
-				prefixes = append(prefixes, c.Prefix)
+				// The longest prefix wins, so a longer prefix of another client does not belong to this one.
+				isNoLonger := func(p netip.Prefix) bool { return p.Bits() <= c.Prefix.Bits() }
+				prefixes = append(prefixes, cidr.Subtract(c.Prefix, slices.DeleteFunc(slices.Clone(taken), isNoLonger))...)
 			case !w.ownClient:
 				prefixes = append(prefixes, cidr.Subtract(c.Prefix, taken)...)
 			}

@@ -68,6 +68,20 @@ func TestLocalRuleDoesNotAdmitTheNextHolderOfAnAddress(t *testing.T) {
 	}
 }
 
+func TestCertificateDoesNotCoverAnotherClientInsideItsPrefix(t *testing.T) {
+	rules := mustParse(t, "allow from cert:hq/anna to any\ndeny from any to any").Rules
+	clients := []record.Client{
+		{Name: record.HashName("anna"), Prefix: netip.MustParsePrefix("10.5.0.0/16")},
+		{Name: record.HashName("bob"), Prefix: netip.MustParsePrefix("10.5.1.0/24")},
+	}
+	inside := At(Member{Site: "hq", Clients: clients, OwnClients: clients}, rules, nil).Inside()
+	for from, allowed := range map[string]bool{"10.5.0.9": true, "10.5.1.9": false} {
+		if got := inside.Admits(Flow{From: netip.MustParseAddr(from), To: netip.MustParseAddr("192.168.1.1")}); got != allowed {
+			t.Errorf("from %s: allowed is %v", from, got)
+		}
+	}
+}
+
 func TestOwnClientOverridesTheLeaseOfThePartner(t *testing.T) {
 	rules, err := Parse("acl", "allow from cert:hq/anna to any\nallow from any to cert:hq/anna\ndeny from any to any")
 	if err != nil {
