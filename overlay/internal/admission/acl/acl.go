@@ -31,7 +31,8 @@ type Listener interface {
 
 // Reconciler is the part of reconcile.Reconciler that knows the routes and enforces the ACL.
 type Reconciler interface {
-	Filter(acl []policy.Rule, senders []policy.Member) policy.Filter
+	BehindHostTunnel(netip.Addr) bool
+	Member() policy.Member
 	ForwardsPort(policy.Flow) (bool, error)
 	Owner(netip.Addr) (trust.GatewayID, bool)
 	Site() *site.Model

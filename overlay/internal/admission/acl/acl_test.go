@@ -44,9 +44,9 @@ func (grants) Trigger() {}
 
 func (grants) ForwardsPort(policy.Flow) (bool, error) { return false, nil }
 
-func (g grants) Filter(acl []policy.Rule, senders []policy.Member) policy.Filter {
-	return policy.At(g.l.Policies.PolicyMember(g.Site().Self), acl, senders)
-}
+func (grants) BehindHostTunnel(netip.Addr) bool { return false }
+
+func (g grants) Member() policy.Member { return g.l.Policies.PolicyMember(g.Site().Self) }
 
 func (g grants) Site() *site.Model {
 	return &site.Model{Self: site.Member{ID: g.l.Self.ID, Placement: site.Placement{Site: site.Of(g.l.Self.Chain())}, Overlay: g.l.Self.Overlay, Granted: g.l.Self.Granted(),

@@ -3,6 +3,7 @@ package acl
 import (
 	"context"
 
+	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
@@ -33,7 +34,7 @@ func (s *Service) Denial(ctx context.Context, f meshtypes.Flow) (_ meshtypes.Ver
 		v, err := s.match(signed.Rules, flow, s.cfg.Reconciler.Site().Self, s.member(at))
 		v.Gateway = at.Chain.Certificate.Gateway
 		v.Organisation = registry.OrganisationOf(at)
-		return v, err == nil && !v.Allow
+		return v, err == nil && !v.Allow && v.Rule != policy.RuleExitAddress // only the exit knows which ports it forwards
 	case !s.cfg.Self.Certificate().Ephemeral:
 		ctx, cancel := context.WithTimeout(ctx, peerapi.Timeout)
 		defer cancel()

@@ -18,7 +18,7 @@ func (s *Service) Permits(from *record.Record, f meshtypes.Flow) bool {
 	if err != nil {
 		return false
 	}
-	verdict, err := s.match(s.cfg.Policies.Rules(), flow, s.member(from), s.cfg.Reconciler.Site().Self)
+	verdict, err := s.match(s.cfg.Policies.SignedRules(), flow, s.member(from), s.cfg.Reconciler.Site().Self)
 	return err == nil && verdict.Allow
 }
 

@@ -12,7 +12,6 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/policydb"
-	"github.com/planetmesh/planetmesh/overlay/internal/routing/reconcile"
 	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
@@ -73,9 +72,9 @@ func (t *tracer) howToAllow(v meshtypes.Verdict) string {
 		allow = "outbound " + allow
 	}
 	switch {
-	case v.Rule == reconcile.RuleExitNetworks: // the destination is in a network of the exit, not in the internet
+	case v.Rule == policy.RuleExitNetworks: // the destination is in a network of the exit, not in the internet
 		return "grant that network to " + v.Gateway
-	case v.Rule == reconcile.RuleExitAddress: // the destination is the public address of the exit
+	case v.Rule == policy.RuleExitAddress: // the destination is the public address of the exit
 		return fmt.Sprintf("add %q to the ACL of %s; a DNAT rule for the port must also match packets from the mesh", allow, v.Organisation)
 	case v.Rule == policydb.Pending: // a gateway denies everything until its ACL has arrived
 		return "wait for the policy, or run meshd policy set on an issuer of " + v.Organisation

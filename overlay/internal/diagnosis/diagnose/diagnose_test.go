@@ -146,9 +146,9 @@ func (g *gateway) Owner(a netip.Addr) (trust.GatewayID, bool) {
 
 func (*gateway) ForwardsPort(policy.Flow) (bool, error) { return false, nil }
 
-func (g *gateway) Filter(rules []policy.Rule, senders []policy.Member) policy.Filter {
-	return policy.At(g.Policies.PolicyMember(g.Site().Self), rules, senders)
-}
+func (*gateway) BehindHostTunnel(netip.Addr) bool { return false }
+
+func (g *gateway) Member() policy.Member { return g.Policies.PolicyMember(g.Site().Self) }
 
 func (*gateway) ActiveExitNode() string { return "" }
 

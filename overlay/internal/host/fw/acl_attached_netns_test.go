@@ -6,12 +6,14 @@ import (
 	"context"
 	"maps"
 	"net/netip"
+	"slices"
 	"sync"
 	"testing"
 
 	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
 	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
@@ -129,38 +131,54 @@ func TestACLAppliesToOtherSitesBehindHostTunnels(t *testing.T) {
 		return
 	}
 	lan, _ := newWorld(t)
-	member, stranger := newPeer(t, "vtun2"), newPeer(t, "vtun3")
-	sh(t, "ip addr add 10.2.0.1/24 dev vtun2; echo 1 > /proc/sys/net/ipv4/conf/vtun2/forwarding")
-	sh(t, "ip addr add 10.3.0.1/24 dev vtun3; echo 1 > /proc/sys/net/ipv4/conf/vtun3/forwarding")
-	member.sh(t, "ip addr add 10.2.0.2/24 dev e0; ip route add default via 10.2.0.1")
-	stranger.sh(t, "ip addr add 10.3.0.2/24 dev e0; ip route add default via 10.3.0.1")
+	behind := func(n string) *peer {
+		p := newPeer(t, "vtun"+n)
+		sh(t, "ip addr add 10."+n+".0.1/24 dev vtun"+n+"; echo 1 > /proc/sys/net/ipv4/conf/vtun"+n+"/forwarding")
+		p.sh(t, "ip addr add 10."+n+".0.2/24 dev e0; ip route add default via 10."+n+".0.1")
+		return p
+	}
+	two, three, stranger := behind("2"), behind("3"), behind("4")
 	f, err := Open(Config{Link: "pm0"})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer f.Close()
-	rules, err := policy.Parse("acl", "allow from site:far to site:here tcp 80\nallow from 10.3.0.0/24 to any tcp 81\ndeny from any to any")
+	rules, err := policy.Parse("acl", `allow from site:two to site:here tcp 80
+		allow from site:here to site:two tcp 81
+		allow from site:two to site:three tcp 82
+		allow from site:here to site:here tcp 83
+		deny from any to any`)
 	if err != nil {
 		t.Fatal(err)
 	}
-	far := []netip.Prefix{netip.MustParsePrefix("10.2.0.0/24")}
-	host := HostTunnel{Enabled: true, Isolated: true, Forwards4: true}
-	mustApply(t, f, Desired{
-		Attached: []Attached{{Link: "vtun2", MTU: 1500, Host: host}, {Link: "vtun3", MTU: 1500, Host: host}},
-		Prefixes: []netip.Prefix{netip.MustParsePrefix("192.168.10.0/24")}, OtherSites: far, Remote: far,
-		Policy: policy.At(policy.Member{Site: "here"}, rules, []policy.Member{{Site: "far", Prefixes: far}}),
-	})
+	list := func(text string) []netip.Prefix { return []netip.Prefix{netip.MustParsePrefix(text)} }
+	others := []policy.Member{{Site: "two", Prefixes: list("10.2.0.0/24")}, {Site: "three", Prefixes: list("10.3.0.0/24")}}
+	model := &site.Model{Attachments: []site.Attachment{{HostTunnel: &site.HostTunnel{Addresses: list("10.4.0.1/24")}}}}
+	self := policy.Member{Site: "here", HostTunnels: policy.HostTunnelsOf(model, others, nil)}
+	routed := slices.Concat(others[0].Prefixes, others[1].Prefixes)
+	d := Desired{Prefixes: list("192.168.10.0/24"), OtherSites: routed, Remote: routed, Policy: policy.At(self, rules, others)}
+	d.Policy.BesideMesh = policy.BesideMeshAt(self, rules, rules)
+	for _, link := range []string{"vtun2", "vtun3", "vtun4"} {
+		host := HostTunnel{Enabled: true, Isolated: link != "vtun2", Forwards4: true}
+		d.Attached = append(d.Attached, Attached{Link: link, MTU: 1500, Host: host})
+	}
+	mustApply(t, f, d)
 	for _, tt := range []struct {
 		from, to *peer
 		address  string
 		allowed  bool
 	}{
-		{member, lan, "192.168.10.2:80", true},
-		{member, lan, "192.168.10.2:22", false},
-		{member, stranger, "10.3.0.2:80", false},
-		{stranger, lan, "192.168.10.2:80", false},
-		{stranger, member, "10.2.0.2:22", false},
-		{stranger, member, "10.2.0.2:81", true},
+		{two, lan, "192.168.10.2:80", true},
+		{two, lan, "192.168.10.2:83", false},
+		{three, lan, "192.168.10.2:80", false},
+		{lan, two, "10.2.0.2:81", true},
+		{lan, two, "10.2.0.2:83", false},
+		{two, three, "10.3.0.2:82", true},
+		{two, three, "10.3.0.2:80", false}, // transit from a tunnel with prefixes
+		{three, two, "10.2.0.2:81", false},
+		{stranger, lan, "192.168.10.2:83", true}, // an address of no member counts as this site
+		{stranger, two, "10.2.0.2:81", true},
+		{two, stranger, "10.4.0.2:83", false},
 	} {
 		if _, _, err := connect(t, tt.from, tt.to, tt.address); (err == nil) != tt.allowed {
 			t.Errorf("%+v: %v", tt, err)

@@ -7,7 +7,6 @@ import (
 	"github.com/google/nftables/expr"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
-	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
 )
 
 // This file decides which list of ACL rules applies to a packet; acl_rules_linux.go builds the lists. The interface and
@@ -18,7 +17,7 @@ import (
 //
 //	meshRules                     connections from other sites
 //	outboundRules                 connections that this site opens
-//	siteRules                     connections from and to attached peers that stay within the site
+//	siteRules                     connections from and to attached peers that stay within the site, or may pass a host tunnel
 //	clientRules                   connections from OpenVPN clients to other sites
 //	publicRules, publicSiteRules  connections from other sites, and from attached peers, to the public addresses of an exit
 //
@@ -145,6 +144,8 @@ func (b *aclBuilder) outbound() {
 //     If the ACL has clientRules (policy.Filter.FromClients), that list decides instead.
 //   - A connection from another site gets meshRules. It may arrive through another gateway of this site, so the rules
 //     recognise it by its address and not by its interface.
+//   - A host tunnel may lead to another site, whose gateway then does not see the connection. So at a gateway with host
+//     tunnels, siteRules also decide the connections to the networks of other sites (policy.Filter.BesideMesh).
 //
 // A segment whose initiator is unknown is a request in both directions, so its entry never uses the cache.
 func (b *aclBuilder) attached() {
@@ -163,8 +164,13 @@ func (b *aclBuilder) attached() {
 			toOtherSite = append(toOtherSite, slices.Concat(matchAddress(p, v.responder), goTo(leavingSite)))
 			fromOtherSite = append(fromOtherSite, slices.Concat(matchAddress(p, v.initiator), goTo(v.chainName(meshRules))))
 		}
-		b.addChain(v.chainName("opened-by-attached"), b.besideMesh(v), toOtherSite, oneRule(goTo(v.chainName(siteRules))))
-		b.addChain(v.chainName("opened-to-attached"), fromOtherSite, oneRule(goTo(v.chainName(siteRules))))
+		toSiteRules := goTo(v.chainName(siteRules))
+		var besideMesh [][]expr.Any
+		for _, p := range b.desired.Policy.SitesBesideMesh() {
+			besideMesh = append(besideMesh, slices.Concat(matchAddress(p, v.responder), toSiteRules))
+		}
+		b.addChain(v.chainName("opened-by-attached"), b.fromIsolated(v, toSiteRules), besideMesh, toOtherSite, oneRule(toSiteRules))
+		b.addChain(v.chainName("opened-to-attached"), besideMesh, fromOtherSite, oneRule(toSiteRules))
 	}
 
 	// An attached peer is the initiator. The base chains that inbound adds lead to these chains.
@@ -194,31 +200,16 @@ func (b *aclBuilder) attached() {
 	b.addBaseChain("output-attached", nftables.ChainHookOutput, b.early, toResponder)
 }
 
-// besideMesh returns the rules for the connections between sites that a host tunnel carries instead of the mesh:
-//   - A connection from another site to a prefix of this gateway gets meshRules, as it would through the mesh.
-//   - A connection from an isolated tunnel to another site gets siteRules. It never enters the overlay, so the gateway of
-//     that site may not filter it. If the ACL has clientRules, that list still decides.
-func (b *aclBuilder) besideMesh(v view) (rules [][]expr.Any) {
-	d := b.desired
-	if len(d.meshAttached()) == len(d.Attached) {
-		return nil
-	}
-	var fromOtherSite [][]expr.Any
-	for _, p := range cidr.Intersect(d.OtherSites, d.Remote) { // without the internet behind an exit node
-		fromOtherSite = append(fromOtherSite, slices.Concat(matchAddress(p, v.initiator), goTo(v.chainName(meshRules))))
-	}
-	toThisSite := v.chainName("opened-beside-mesh")
-	b.addChain(toThisSite, fromOtherSite, oneRule(goTo(v.chainName(siteRules))))
-	for _, p := range cidr.Difference(d.Prefixes, d.OtherSites) {
-		rules = append(rules, slices.Concat(matchAddress(p, v.responder), goTo(toThisSite)))
-	}
+// fromIsolated returns the rules that give a verdict to the connections from isolated host tunnels. These connections never
+// enter the overlay, so no other gateway filters them.
+func (b *aclBuilder) fromIsolated(v view, verdict []expr.Any) (rules [][]expr.Any) {
 	matchInitiatorLink := matchOutput
 	if v == requests {
 		matchInitiatorLink = matchInput
 	}
-	for _, a := range d.Attached {
-		if a.Host.Isolated && d.Policy.FromClients == nil {
-			rules = append(rules, slices.Concat(matchInitiatorLink(a.Link), goTo(v.chainName(siteRules))))
+	for _, a := range b.desired.Attached {
+		if a.Host.Isolated {
+			rules = append(rules, slices.Concat(matchInitiatorLink(a.Link), verdict))
 		}
 	}
 	return rules

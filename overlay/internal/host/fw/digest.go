@@ -47,12 +47,15 @@ func (d Desired) digestPolicy() string {
 	if f := d.Policy.FromClients; f != nil {
 		fmt.Fprint(sum, f.Rules, f.Groups, f.Targets)
 	}
+	if f := d.Policy.BesideMesh; f != nil {
+		fmt.Fprint(sum, "beside", f.Rules, f.Groups, f.Targets)
+	}
 	fmt.Fprint(sum, d.OtherSites)
 	return fmt.Sprintf("%x", sum.Sum(nil))
 }
 
 // tableVersion is an input of the digest. Change it whenever the same desired state results in other rules.
-const tableVersion = "16"
+const tableVersion = "17"
 
 // commentPrefix begins the comment of every rule of ours.
 const commentPrefix = "planetmesh "

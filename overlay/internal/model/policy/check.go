@@ -173,37 +173,44 @@ func filteredPairs(from, to Member, destinations []netip.Prefix) (ends [][2]neti
 	return ends
 }
 
-// inboundAt makes the filter of a member for the connections from one other member.
-func inboundAt(to Member, rules []Rule, from Member) Filter {
+// inboundAt makes the filter of a member for the connections from one other member. at is At or EnforcedAt.
+func inboundAt(at func(Member, []Rule, []Member) Filter, to Member, rules []Rule, from Member) Filter {
 	if from.sharesLAN(to) {
-		return At(to, rules, nil).Inside()
+		return at(to, rules, nil).Inside()
 	}
-	return At(to, rules, []Member{from})
+	return at(to, rules, []Member{from})
 }
 
 // runInbound runs the tests for all connections that a gateway filters from one member to a member of this organisation.
 func (t *tester) runInbound(from, to Member, testRules, rules []Rule) {
-	toSite := filteredPairs(from, to, slices.Concat(to.Prefixes, to.Attached))
-	toAll := toSite
+	toSite := slices.Concat(filteredPairs(from, to, slices.Concat(to.Prefixes, to.Attached)), to.HostTunnels.pairs(from, to))
+	toAll, toOffered := toSite, toSite
 	if to.isExit() {
 		toAll = slices.Concat(toSite, filteredPairs(from, to, t.internet))
-	}
-	filterOf := func(rules []Rule) Filter {
-		t.steps -= len(rules)
-		return inboundAt(to, rules, from)
+		toOffered = slices.Concat(toSite, filteredPairs(from, to, cidr.Difference(t.internet, to.Closed.all())))
 	}
 	var filter *Filter // built when the first test matches a flow
-	tests := filterOf(testRules)
+	t.steps -= len(testRules)
+	tests := inboundAt(At, to, testRules, from)
 	for _, test := range tests.Rules {
 		ends := toAll
-		if test.To.Site != "" {
-			ends = toSite // a test for the site of an exit is not about the internet behind that exit
+		namesAddresses := test.To.Prefix.Bits() > 0
+		switch {
+		case test.To.Site != "": // a test for the site of an exit is not about the internet behind that exit
+			ends = toSite
+		case test.Allow && !namesAddresses: // the exit's own addresses are not the internet that it offers
+			ends = toOffered
 		}
 		for _, set := range tests.covered(test, ends) {
 			if filter == nil {
-				filter = new(filterOf(slices.Concat(rules, to.Default)))
+				t.steps -= len(rules) + len(to.Default)
+				filter = new(inboundAt(EnforcedAt, to, slices.Concat(rules, to.Default), from))
 			}
 			t.run(test, set, *filter)
+			// The host may forward any port of a public address, which Public then skips. So only a test for allow counts on it.
+			if test.Allow && filter.Public != nil {
+				t.run(test, set, *filter.Public)
+			}
 		}
 	}
 }

@@ -31,6 +31,7 @@ type transition struct {
 	Member                       // with the addresses of both states, split so that a state has all or none of each prefix
 	before, after Member         // with only the prefixes and domains that the organisation imports
 	gained, lost  []netip.Prefix // the addresses that the member has only after, and only before, the change
+	public        []netip.Prefix // the public addresses of an exit, which Internet lacks
 	similar       int            // the number of further sites or members that this member represents; see representatives
 
 	inBefore, inAfter, inChanged scope // the old, the new and the changed rules that can match the member
@@ -84,7 +85,8 @@ func transitions(before, after State) []*transition {
 		case !t.after.isExit():
 			t.lost = append(t.lost, internet...)
 		}
-		t.Internet = internet
+		t.Internet = cidr.Difference(internet, t.Closed.all())
+		t.public = cidr.Intersect(internet, t.Closed.Public)
 		t.before.Internet = internet
 		t.after.Internet = internet
 	}
@@ -124,7 +126,7 @@ func sampleTransitions(all []*transition, rules []Rule) (kept []*transition) {
 func (s State) filter(from, to Member, asSource, asDestination scope) Filter {
 	rules := inBoth(s.Rules, asSource.from, asDestination.to)
 	if to.Organisation == s.Organisation {
-		return inboundAt(to, append(rules, to.Default...), from)
+		return inboundAt(EnforcedAt, to, append(rules, to.Default...), from)
 	}
 	return outboundAt(from, rules, []Member{to})
 }
@@ -232,7 +234,8 @@ type differ struct {
 // A flow counts as denied in a state that lacks one of its addresses.
 func (d *differ) compare(from, to *transition, before, after Filter) {
 	d.steps -= pairSteps + len(before.Rules) + len(after.Rules)
-	for _, ends := range filteredPairs(from.Member, to.Member, slices.Concat(to.Prefixes, to.Attached, to.Internet)) {
+	pairs := filteredPairs(from.Member, to.Member, slices.Concat(to.Prefixes, to.Attached, to.Internet, to.public))
+	for _, ends := range slices.Concat(pairs, to.HostTunnels.pairs(from.Member, to.Member)) {
 		source, destination := ends[0], ends[1]
 		routedBefore := !cidr.CoveredBy(source, from.gained) && !cidr.CoveredBy(destination, to.gained)
 		routedAfter := !cidr.CoveredBy(source, from.lost) && !cidr.CoveredBy(destination, to.lost)

@@ -40,6 +40,8 @@ type Filter struct {
 	// FromClients is a second filter for the connections from OpenVPN clients to other sites, which learn late which
 	// certificate has an address. It may be nil. See ClientsAt.
 	FromClients *Filter
+	// BesideMesh replaces Within at a gateway whose host tunnels may lead to other sites. It may be nil. See BesideMeshAt.
+	BesideMesh *Filter
 }
 
 // At makes the filter that the member self applies. It keeps the rules whose destination may be behind self, and
@@ -141,14 +143,22 @@ func (f Filter) addGroup(w Who, named []netip.Prefix, singleHosts, senders []Mem
 	}
 }
 
-// Inside returns the filter for connections that pass this gateway and stay within the site, that is, those from and to
-// attached peers. Every source is local there, so a rule from this site or its organisation matches any address.
+// Inside returns the filter for the connections from and to attached peers that stay within the site. Every source is local
+// there, so a rule from this site or its organisation matches any address. With BesideMesh, the result also decides the
+// connections between attached interfaces and the addresses of SitesBesideMesh.
 func (f Filter) Inside() Filter {
-	inside := Filter{Rules: f.Within, Targets: f.Targets, Observer: f.Observer}
+	inside := f.insideWithoutPublic()
 	if f.Public != nil {
 		inside.Public = new(f.Public.Inside())
 	}
 	return inside
+}
+
+func (f Filter) insideWithoutPublic() Filter {
+	if b := f.BesideMesh; b != nil {
+		return Filter{Rules: b.Rules, Groups: b.Groups, Targets: b.Targets, Observer: f.Observer}
+	}
+	return Filter{Rules: f.Within, Targets: f.Targets, Observer: f.Observer}
 }
 
 // PublicAddresses returns the public addresses of an exit that Public protects, which are the destinations of its deny rules.
@@ -171,7 +181,7 @@ func (f Filter) PublicRules() []Rule {
 
 // Denies reports whether anything may be denied.
 func (f Filter) Denies() bool {
-	hasDenyingPart := f.Public != nil || f.FromClients != nil || len(f.OutboundRules) > 0
+	hasDenyingPart := f.Public != nil || f.FromClients != nil || f.BesideMesh != nil || len(f.OutboundRules) > 0
 	return hasDenyingPart || slices.ContainsFunc(f.Rules, func(r Rule) bool { return !r.Allow })
 }
 
@@ -184,7 +194,7 @@ func (f Filter) Equal(g Filter) bool {
 	case !same(f.Groups, g.Groups), !same(f.Targets, g.Targets), !same(f.OutboundTargets, g.OutboundTargets):
 		return false
 	}
-	return equalParts(f.Public, g.Public) && equalParts(f.FromClients, g.FromClients)
+	return equalParts(f.Public, g.Public) && equalParts(f.FromClients, g.FromClients) && equalParts(f.BesideMesh, g.BesideMesh)
 }
 
 func equalParts(f, g *Filter) bool {
@@ -240,7 +250,7 @@ func (f Filter) AllowsAll(from, to netip.Addr) bool {
 
 // AllowsAllWithin reports whether the rules of Inside allow every connection between two addresses, in both directions.
 func (f Filter) AllowsAllWithin(a, b netip.Addr) bool {
-	inside := Filter{Rules: f.Within, Targets: f.Targets}
+	inside := f.insideWithoutPublic()
 	return inside.AllowsAll(a, b) && inside.AllowsAll(b, a)
 }
 

@@ -1,32 +1,82 @@
 package policy
 
 import (
+	"fmt"
 	"net/netip"
+	"slices"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
 )
 
-// HostTunnels divides the attached peers of a gateway that has host tunnels. A host tunnel is an attached interface whose
-// packets follow the firewall of the host. The zero value describes a gateway without host tunnels.
+// A host tunnel is an attached interface whose packets follow the routes and the firewall of the host. It can carry the
+// flows between two sites instead of the overlay, and the gateway of the destination may then never see them.
 //
-// The rules of the ACL apply to the peers behind such a tunnel as to any other. Only a built-in rule can leave them out;
-// see Rule.OnlyForwarded.
+// The verdict on a flow must not depend on its path. So a gateway with a host tunnel recognises the other sites by their
+// addresses, and gives each flow of an attached interface the verdict that the flow would get through the overlay.
+// Any other address counts as the gateway's own site.
+
+// HostTunnels is what the ACL needs to know of a gateway that has host tunnels. The zero value describes any other gateway.
 type HostTunnels struct {
 	exist     bool
 	forwarded []netip.Prefix // the attached peers that the mesh forwards for, here and at the site's other gateways
+	ungranted []netip.Prefix // the configured addresses behind the host tunnels that no member has
+	others    []Member       // the gateways of other sites; each has in Prefixes the addresses that are its own
+	// translated maps the tunnel address of an attached router to the source that the router has at other sites.
+	translated map[netip.Addr]netip.Addr
 }
 
-// HostTunnelsOf returns the host tunnels of the gateway Model.Self.
-func HostTunnelsOf(m *site.Model) HostTunnels {
-	forwarded, clients := m.AttachedSources()
-	if len(clients) == 0 {
+// HostTunnelsOf returns the host tunnels of the gateway Model.Self. others are the gateways of other sites, with their
+// accepted grants in Prefixes. connected are the subnets of the host's interfaces.
+func HostTunnelsOf(m *site.Model, others []Member, connected []netip.Prefix) HostTunnels {
+	forwarded, behind := m.AttachedSources()
+	if len(behind) == 0 {
 		return HostTunnels{}
 	}
+	t := HostTunnels{exist: true, translated: make(map[netip.Addr]netip.Addr)}
+	local := slices.Concat(connected, forwarded, m.Self.Granted, m.Map.Behind(m.Self.Granted))
 	for _, other := range m.Others {
-		forwarded = append(forwarded, cidr.Without(other.Connected(), clients)...)
+		forwarded = append(forwarded, cidr.Without(other.Connected(), behind)...)
+		if m.Self.SharesLAN(other.Placement) {
+			local = append(local, other.Granted...)
+		}
 	}
-	return HostTunnels{exist: true, forwarded: cidr.Normalize(forwarded)}
+	t.forwarded = cidr.Normalize(forwarded)
+	t.others = withOwnAddresses(others, local)
+	t.ungranted = cidr.Difference(cidr.Normalize(behind), slices.Concat(m.Self.Granted, addressesOf(Who{}, t.others)))
+	for _, a := range m.Attachments {
+		for peer, source := range a.PeerSources {
+			if !cidr.CoveredBy(cidr.Host(peer), m.Self.Announced) {
+				t.translated[peer] = source
+			}
+		}
+	}
+	return t
+}
+
+// withOwnAddresses removes from the prefixes of each member the longer prefixes of other members, and the local prefixes
+// that are at least as long.
+func withOwnAddresses(members []Member, local []netip.Prefix) []Member {
+	all := addressesOf(Who{}, members)
+	members = slices.Clone(members)
+	for i, m := range members {
+		members[i].Prefixes = nil
+		for _, p := range cidr.Normalize(m.Prefixes) {
+			longer := slices.Clone(cidr.Within(p, all, netip.Prefix.Addr))
+			longer = slices.DeleteFunc(longer, func(q netip.Prefix) bool { return q.Bits() <= p.Bits() || slices.Contains(m.Prefixes, q) })
+			inside := slices.DeleteFunc(slices.Clone(local), func(q netip.Prefix) bool { return !cidr.Covers(p, q) })
+			members[i].Prefixes = append(members[i].Prefixes, cidr.Subtract(p, slices.Concat(longer, inside))...)
+		}
+	}
+	return members
+}
+
+// addressesOf returns the addresses of the members that one end of a rule matches, sorted.
+func addressesOf(w Who, members []Member) (prefixes []netip.Prefix) {
+	for _, m := range members {
+		prefixes = append(prefixes, m.destinations(w)...)
+	}
+	return cidr.Sorted(prefixes)
 }
 
 // appendWithin appends a rule to Filter.Within. It limits a rule with OnlyForwarded, which has no source of its own, to
@@ -39,4 +89,145 @@ func (t HostTunnels) appendWithin(within []Rule, r Rule) []Rule {
 		within = append(within, r)
 	}
 	return within
+}
+
+// pairs returns the pairs {source, destination} between a member and the addresses behind its own host tunnels that no
+// member has. It returns none for two different members.
+func (t HostTunnels) pairs(from, to Member) (ends [][2]netip.Prefix) {
+	if from.Overlay != to.Overlay {
+		return nil
+	}
+	for _, p := range t.ungranted {
+		for _, q := range slices.Concat(to.Prefixes, t.ungranted) {
+			if p.Addr().Is4() != q.Addr().Is4() {
+				continue
+			}
+			ends = append(ends, [2]netip.Prefix{p, q})
+			if !slices.Contains(t.ungranted, q) {
+				ends = append(ends, [2]netip.Prefix{q, p})
+			}
+		}
+	}
+	return ends
+}
+
+// otherSites is the key in Targets of Filter.BesideMesh for all addresses of other sites. No real site can have this name.
+var otherSites = Who{Site: "/others"}
+
+// BesideMeshAt makes Filter.BesideMesh of the gateway self. rules are all rules of that gateway, and signed those of them
+// that every gateway of the organisation has. The result is nil without host tunnels or other sites, and if nothing is denied.
+func BesideMeshAt(self Member, rules, signed []Rule) *Filter {
+	t := self.HostTunnels
+	all := addressesOf(Who{}, t.others)
+	if len(all) == 0 {
+		return nil
+	}
+	b := besideMeshBuilder{
+		self: self, keys: make(map[destinationKey]Who),
+		filter: Filter{Groups: make(map[Who][]netip.Prefix), Targets: map[Who][]netip.Prefix{otherSites: all}},
+	}
+	// A flow to a site of this organisation meets the signed rules there, and a flow to another organisation the outbound rules.
+	isForeign := func(m Member) bool { return m.Organisation != self.Organisation }
+	own := slices.DeleteFunc(slices.Clone(t.others), isForeign)
+	foreign := slices.DeleteFunc(slices.Clone(t.others), func(m Member) bool { return !isForeign(m) })
+	for _, r := range resolveCertificates(signed, self, t.others) {
+		if r.Inbound() {
+			b.addTowards(own, r)
+		}
+	}
+	for _, r := range resolveCertificates(rules, self, t.others) {
+		if r.Outbound {
+			b.addTowards(foreign, r)
+		}
+	}
+	b.filter.Rules = append(b.filter.Rules, Rule{Allow: true, To: otherSites})
+
+	// The remaining flows end at this site.
+	here := At(self, withExitRules(self, rules), t.others)
+	for _, r := range here.Rules {
+		if targets, isGroup := here.Targets[r.To]; isGroup {
+			b.filter.Targets[r.To] = targets
+		}
+		if b.resolveSource(&r) {
+			b.filter.Rules = t.appendWithin(b.filter.Rules, r)
+		}
+	}
+	if !b.filter.Denies() {
+		return nil
+	}
+	return &b.filter
+}
+
+// besideMeshBuilder collects the rules of Filter.BesideMesh.
+type besideMeshBuilder struct {
+	self   Member
+	filter Filter
+	keys   map[destinationKey]Who // the key in Targets of each destination at other sites
+}
+
+type destinationKey struct {
+	to       Who
+	outbound bool
+}
+
+// addTowards adds a rule for the flows that end at one of the members.
+func (b *besideMeshBuilder) addTowards(members []Member, r Rule) {
+	destination := destinationKey{r.To, r.Outbound}
+	key, known := b.keys[destination]
+	if !known {
+		key = Who{Site: fmt.Sprint("/", len(b.keys))}
+		b.keys[destination] = key
+		b.filter.Targets[key] = addressesOf(r.To, members)
+	}
+	r.To = key
+	if len(b.filter.Targets[key]) == 0 || !b.resolveSource(&r) {
+		return
+	}
+	b.filter.Rules = append(b.filter.Rules, r)
+
+	// Other sites see an attached router with its translated source, so the rules for that source apply to its tunnel address.
+	var peers []netip.Prefix
+	for peer, source := range b.self.HostTunnels.translated {
+		if r.From.Prefix.Contains(source) && contains(b.filter.Groups, r.From, source) {
+			peers = append(peers, cidr.Host(peer))
+		}
+	}
+	for _, p := range cidr.Sorted(peers) {
+		r.From = Who{Prefix: p}
+		b.filter.Rules = append(b.filter.Rules, r)
+	}
+}
+
+// resolveSource makes the source of a rule match the right addresses, and reports whether the source has any.
+// A source that includes this site matches every address, except those of the members that the source does not include.
+func (b *besideMeshBuilder) resolveSource(r *Rule) bool {
+	w := r.From
+	if _, done := b.filter.Groups[w]; done {
+		return len(b.filter.Groups[w]) > 0
+	}
+	includes := func(m Member) bool { return m.is(w) && m.holds(w.Holder) }
+	if !includes(b.self) {
+		b.filter.Groups[w] = addressesOf(w, b.self.HostTunnels.others)
+		return len(b.filter.Groups[w]) > 0
+	}
+	excluded := addressesOf(Who{Prefix: w.Prefix}, slices.DeleteFunc(slices.Clone(b.self.HostTunnels.others), includes))
+	if len(excluded) == 0 {
+		return true
+	}
+	candidates := everywhere
+	if w.Prefix.IsValid() {
+		candidates = []netip.Prefix{w.Prefix}
+	}
+	b.filter.Groups[w] = cidr.Difference(candidates, excluded)
+	return len(b.filter.Groups[w]) > 0
+}
+
+var everywhere = []netip.Prefix{netip.PrefixFrom(netip.IPv4Unspecified(), 0), netip.PrefixFrom(netip.IPv6Unspecified(), 0)}
+
+// SitesBesideMesh returns the addresses of the other sites for which BesideMesh has the rules.
+func (f Filter) SitesBesideMesh() []netip.Prefix {
+	if f.BesideMesh == nil {
+		return nil
+	}
+	return f.BesideMesh.Targets[otherSites]
 }

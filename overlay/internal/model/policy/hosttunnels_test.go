@@ -1,7 +1,11 @@
 package policy
 
 import (
+	"fmt"
+	"math/rand/v2"
 	"net/netip"
+	"slices"
+	"strings"
 	"testing"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
@@ -13,7 +17,7 @@ func TestEveryRuleFiltersAHostTunnel(t *testing.T) {
 		{HostTunnel: &site.HostTunnel{Addresses: list("10.8.0.1/24")}, Certificates: map[string][]netip.Prefix{"bob": list("10.8.0.3/32")}},
 		{Prefixes: list("10.66.0.7/32")},
 	}}
-	self := Member{Site: "hq", Clients: site.ClientsOf(m.Attachments, nil), HostTunnels: HostTunnelsOf(m)}
+	self := Member{Site: "hq", Clients: site.ClientsOf(m.Attachments, nil), HostTunnels: HostTunnelsOf(m, nil, nil)}
 	const anna, bob, phone, lan = "10.8.0.2", "10.8.0.3", "10.66.0.7", "192.168.1.2"
 	for _, tt := range []struct {
 		acl, from, to string
@@ -46,7 +50,7 @@ func TestEveryRuleFiltersAHostTunnel(t *testing.T) {
 
 func TestScopeOfABuiltInRuleDecidesForAHostTunnel(t *testing.T) {
 	subnet := netip.MustParsePrefix("10.8.0.0/24")
-	self := Member{HostTunnels: HostTunnels{true, []netip.Prefix{netip.MustParsePrefix("10.66.0.7/32")}}}
+	self := Member{HostTunnels: HostTunnels{exist: true, forwarded: []netip.Prefix{netip.MustParsePrefix("10.66.0.7/32")}}}
 	const client, phone, server = "10.8.0.2", "10.66.0.7", "10.8.0.1"
 	for _, tt := range []struct {
 		rule    Rule
@@ -61,5 +65,87 @@ func TestScopeOfABuiltInRuleDecidesForAHostTunnel(t *testing.T) {
 		if got := At(self, []Rule{tt.rule}, nil).Inside().Admits(flow); got != tt.allowed {
 			t.Errorf("%+v: got %v", tt, got)
 		}
+	}
+}
+
+// withTunnel gives the first member of a mesh a host tunnel with the subnet 10.8.0.0/24, and further attachments.
+func withTunnel(mesh Mesh, further ...site.Attachment) Mesh {
+	tunnel := site.Attachment{HostTunnel: &site.HostTunnel{Addresses: []netip.Prefix{netip.MustParsePrefix("10.8.0.1/24")}}}
+	m := &site.Model{Self: site.Member{Granted: mesh.Members[0].Granted}, Attachments: append(further, tunnel)}
+	others := slices.Clone(mesh.Members[1:])
+	for i := range others {
+		others[i].Prefixes = others[i].Granted
+	}
+	mesh.Members[0].HostTunnels = HostTunnelsOf(m, others, nil)
+	return mesh
+}
+
+func TestFlowGetsTheSameVerdictThroughAHostTunnelAsThroughTheOverlay(t *testing.T) {
+	mesh := newMesh()
+	mesh.Members = append(mesh.Members, member("planet", "oslo", "fd00::4", "10.4.0.0/24", "2001:db8:4::/64"))
+	mesh = withTunnel(mesh)
+	self := mesh.Members[0]
+	sources := strings.Fields("any org:planet org:uni site:zurich site:lima site:oslo site:uni-main 10.0.0.0/8 10.1.0.0/25 10.2.0.0/25")
+	inbound := strings.Fields("any site:zurich site:lima site:oslo 10.0.0.0/8 10.1.0.0/25 10.4.0.0/25")
+	outbound := strings.Fields("any org:uni site:uni-main 10.3.0.0/25")
+	ownSources := strings.Fields("any site:zurich site:lima 10.1.0.0/25")
+	random := rand.New(rand.NewPCG(1, 2))
+	pick := func(words ...string) string { return words[random.IntN(len(words))] }
+	for range 300 {
+		var acl string
+		for range 1 + random.IntN(5) {
+			if random.IntN(4) == 0 {
+				acl += fmt.Sprintln("outbound", pick("allow", "deny"), "from", pick(ownSources...), "to", pick(outbound...))
+			} else {
+				acl += fmt.Sprintln(pick("allow", "deny"), "from", pick(sources...), "to", pick(inbound...), pick("", "tcp 22", "tcp 80"))
+			}
+		}
+		f := mustParse(t, acl)
+		f.BindPrefixes(mesh.HolderOf)
+		filter := At(self, f.Rules, nil)
+		filter.BesideMesh = BesideMeshAt(self, f.Rules, f.Rules)
+		for _, from := range mesh.Members {
+			for _, to := range mesh.Members {
+				if from.Site == to.Site {
+					continue
+				}
+				overlay := At(to, f.Rules, []Member{from})
+				if to.Organisation != mesh.Organisation {
+					overlay = At(from, f.Rules, []Member{to}).Outbound()
+				}
+				for _, host := range []byte{5, 200} {
+					source, destination := from.Granted[0].Addr().As4(), to.Granted[0].Addr().As4()
+					source[3], destination[3] = host, host
+					flow := Flow{netip.AddrFrom4(source), netip.AddrFrom4(destination), TCP, 22}
+					if got, want := filter.Inside().Match(flow), overlay.Match(flow); got.Allow != want.Allow {
+						t.Fatalf("%v: the tunnel gives %+v, and the overlay %+v, with\n%s", flow, got, want, acl)
+					}
+				}
+			}
+		}
+	}
+}
+
+func TestAttachedRouterKeepsItsTranslatedSourceBesideAHostTunnel(t *testing.T) {
+	peer := netip.MustParseAddr("10.90.0.2")
+	router := site.Attachment{Peers: []netip.Addr{peer}, PeerSources: map[netip.Addr]netip.Addr{peer: netip.MustParseAddr("10.1.0.129")}}
+	self := withTunnel(newMesh(), router).Members[0]
+	for source, allowed := range map[string]bool{"10.1.0.128/25": true, "10.1.0.0/25": false} {
+		rules := mustParse(t, "allow from "+source+" to site:lima\ndeny from any to any").Rules
+		if got := BesideMeshAt(self, rules, rules).Admits(Flow{From: peer, To: netip.MustParseAddr("10.2.0.5")}); got != allowed {
+			t.Errorf("a rule for %s allows the router: %v", source, got)
+		}
+	}
+}
+
+func TestTestsAndPlansCoverClientsWithoutAGrant(t *testing.T) {
+	mesh := withTunnel(newMesh())
+	f := mustParse(t, "allow from 10.8.0.0/24 to 10.1.0.0/24\ndeny from any to any\ntest deny from any to 10.1.0.2 tcp 22")
+	if _, err := f.Check(t.Context(), mesh); err == nil || !strings.Contains(err.Error(), "line 1 allows tcp from 10.8.0.0") {
+		t.Errorf("got %v, want a failed test", err)
+	}
+	changes, _ := Diff(t.Context(), State{Mesh: mesh, Rules: f.Rules[1:]}, State{Mesh: mesh, Rules: f.Rules})
+	if len(changes) != 1 || changes[0].From != "zurich (10.8.0.0/24)" || changes[0].To != "zurich (10.1.0.0/24)" {
+		t.Errorf("got %+v, want the connections from the clients to the LAN", changes)
 	}
 }

@@ -160,7 +160,19 @@ func (f Filter) AllowsAny(from, to []netip.Prefix) bool {
 }
 
 // partition splits a set into parts with one verdict each. It subtracts its work from steps, and gives up below zero.
+// A flow is allowed only if Public allows it too.
 func (f Filter) partition(s flowSet, steps *int, yield func(part flowSet, allow bool)) {
+	if public := f.Public; public != nil {
+		f.Public = nil
+		f.partition(s, steps, func(part flowSet, allow bool) {
+			if allow {
+				public.partition(part, steps, yield)
+			} else {
+				yield(part, false)
+			}
+		})
+		return
+	}
 	for ; len(f.Rules) > 0; f.Rules = f.Rules[1:] {
 		*steps--
 		if *steps < 0 {

@@ -151,7 +151,7 @@ type scope struct{ from, to ruleSet }
 func scopeOf(rules []Rule, states ...Member) scope {
 	s := scope{newRuleSet(len(rules)), newRuleSet(len(rules))}
 	for _, m := range states {
-		addresses := slices.Concat(m.Prefixes, m.Granted, m.Attached)
+		addresses := slices.Concat(m.Prefixes, m.Granted, m.Attached, m.HostTunnels.ungranted)
 		mayBe := func(w Who) bool {
 			// An end without a site matches any site. An exit may have any address of the internet behind it.
 			hasSite := w.Certificate != "" || cmp.Or(w.Site, m.Site) == m.Site

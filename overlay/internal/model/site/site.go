@@ -130,6 +130,11 @@ func (m *Model) AttachedSources() (ofMesh, ofHost []netip.Prefix) {
 	return ofMesh, ofHost
 }
 
+// IsHostTunnel reports whether link is the interface of an attachment with a HostTunnel.
+func (m *Model) IsHostTunnel(link string) bool {
+	return slices.ContainsFunc(m.Attachments, func(a Attachment) bool { return a.Interface == link && a.HostTunnel != nil })
+}
+
 // IsTunnelRoute reports whether the host's route to p over link belongs to a HostTunnel. If such a route is deleted,
 // the gateway adds the route again.
 func (m *Model) IsTunnelRoute(link string, p netip.Prefix) bool {

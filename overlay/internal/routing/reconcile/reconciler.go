@@ -118,6 +118,7 @@ type Reconciler struct {
 	unreachable atomic.Pointer[[]meshtypes.UnreachableStatus] // the result of Unreachable
 	unpublished atomic.Bool                                   // the policy has changed, so the next pass ends by triggering the publisher
 	inside      atomic.Pointer[policy.Filter]                 // the ACL for the connections that stay within the site; Unfiltered reads it
+	hostTunnels atomic.Pointer[policy.HostTunnels]            // as of the last pass; nil before the first
 
 	imported       atomic.Pointer[[]importedPrefix] // nil before the first rememberImports
 	importedOnDisk []importedPrefix                 // the content of fileImported; used by apply only

@@ -29,6 +29,7 @@ type Policies interface {
 	Rules() []policy.Rule
 	RulesVersion() policydb.RulesVersion
 	SetEnforced(v policydb.RulesVersion) (changed bool)
+	SignedRules() []policy.Rule
 	Stamp() trust.PolicyStamp
 	WithLocalRules(signed []policy.Rule) []policy.Rule
 }

@@ -98,12 +98,22 @@ func (s State) denies(facts hostnet.Facts) func(hostnet.Connection) bool {
 // nftables judge each other packet by its interface.
 func (s State) verdicts(facts hostnet.Facts) func(hostnet.Connection) hostnet.Verdict {
 	attached := s.attachedSources()
+	// behindHostTunnel reports whether a route of the host leads an address through a host tunnel, and not into the mesh.
+	behindHostTunnel := func(addr netip.Addr) bool {
+		route, found := facts.Overrides(addr, longestCovering(s.Routes, cidr.Host(addr)))
+		return found && s.Site.IsHostTunnel(route.Interface)
+	}
+	isAttached := func(addr netip.Addr) bool {
+		return len(attached) > 0 && (within(attached, addr) || behindHostTunnel(addr))
+	}
 	// isRemote reports whether this host routes an address into the mesh.
 	isRemote := func(addr netip.Addr) bool {
 		route := longestCovering(s.Routes, cidr.Host(addr))
 		isLocal := addr == s.Overlay || longestCovering(s.Announced, cidr.Host(addr)).Bits() >= route.Bits()
-		return route.IsValid() && !isLocal && !facts.HasLongerRoute(addr, route)
+		isRouted := route.IsValid() && !isLocal && !facts.HasLongerRoute(addr, route)
+		return isRouted && (len(attached) == 0 || !behindHostTunnel(addr))
 	}
+	besideMesh := s.Filter.SitesBesideMesh()
 	return func(c hostnet.Connection) hostnet.Verdict {
 		filter := s.Filter
 		flow := policy.Flow{From: c.From, To: c.To, Protocol: policy.Protocol(c.Protocol), Port: c.ToPort}
@@ -111,14 +121,17 @@ func (s State) verdicts(facts hostnet.Facts) func(hostnet.Connection) hostnet.Ve
 		case isRemote(c.From): // from another site: the main filter applies to the flow as it is
 		case isRemote(c.NATTo), // to another site
 			within(s.ViaExit, c.NATTo) && s.Site.IsLocal(c.NATFrom): // to the exit node
-			// Two filters apply: the rules for this gateway's OpenVPN clients, and the outbound rules, which see the mesh addresses.
+			// The rules for attached peers apply in advance, and then the outbound rules, which see the mesh addresses.
+			if isAttached(c.From) && within(besideMesh, c.To) && !filter.Inside().MatchEstablished(flow).Allow {
+				return hostnet.Denied
+			}
 			if clients := filter.FromClients; clients != nil && !clients.MatchEstablished(flow).Allow {
 				return hostnet.Denied
 			}
 			filter = filter.Outbound()
 			flow.From = c.NATFrom
 			flow.To = c.NATTo
-		case within(attached, c.From) || within(attached, c.NATTo): // from or to an attached peer, within the site
+		case isAttached(c.From) || isAttached(c.NATTo): // from or to an attached peer, and not through the overlay
 			filter = filter.Inside()
 			flow.From = s.Site.Map.ToMesh(c.From)
 			flow.To = s.Site.Map.ToMesh(c.To)

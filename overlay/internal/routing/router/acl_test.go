@@ -59,6 +59,22 @@ func TestVerdictOfAConntrackEntryIsPredictedFromItsAddresses(t *testing.T) {
 	}
 }
 
+func TestFlowThroughAHostTunnelIsPredictedByTheRulesForAttachedInterfaces(t *testing.T) {
+	tunnel := site.Attachment{Interface: "vtun2", HostTunnel: &site.HostTunnel{Addresses: prefixes("10.9.0.1/32")}}
+	state := State{
+		Routes: prefixes("10.2.0.0/24", "10.3.0.0/24"), Announced: prefixes("10.1.0.0/24"), Filter: policy.Filter{Within: []policy.Rule{{}}},
+		Site: &site.Model{Attachments: []site.Attachment{tunnel}},
+	}
+	denies := state.denies(hostnet.Facts{Routes: hostnet.NewRouteTable(hostnet.HostRoute{Prefix: state.Routes[0], Interface: "vtun2"})})
+	from := netip.MustParseAddr("10.1.0.5")
+	for address, denied := range map[string]bool{"10.2.0.9": true, "10.3.0.9": false} {
+		to := netip.MustParseAddr(address)
+		if got := denies(hostnet.Connection{From: from, NATFrom: from, To: to, NATTo: to}); got != denied {
+			t.Errorf("to %s: denied is %v", to, got)
+		}
+	}
+}
+
 func TestDeniedFlowKeepsItsEntryWhileItsDestinationIsNotImported(t *testing.T) {
 	denies := func(c hostnet.Connection) bool { return c.ToPort == 21 }
 	tests := staleTests(flowPaths{routed: prefixes("198.51.100.0/24"), denies: denies}, flowPaths{})
