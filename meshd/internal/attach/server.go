@@ -1,8 +1,8 @@
 package attach
 
 import (
-	"cmp"
 	"context"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"net/netip"
@@ -30,8 +30,11 @@ type server struct {
 	stop context.CancelFunc
 	done chan struct{} // closed when run has ended
 
-	leases     leaseFile   // stores the clients' dynamic addresses, unless the server is in place; used by run
-	files      fileWriter  // writes OpenVPN's status file and pool file for a server in place; used by run
+	// Only run uses these fields.
+	leases    leaseFile
+	pooled    []openvpn.Lease // the leases as last written to the pool file
+	wrotePool bool            // that write has succeeded
+
 	hasEvents  atomic.Bool // a client has connected or left since the last poll
 	reconnects rateLimit   // limits how often clients must reconnect for new routes, which any site can announce
 	refusals   rateLimit   // limits the audit events for refused clients, because any host can fail a handshake
@@ -44,10 +47,9 @@ type server struct {
 	crl        crlFile
 	applied    openvpn.Settings // the settings that the endpoint has
 	newRoutes  bool             // the pushed routes have changed, so a connected client may lack a route
-	justJoined bool             // a reload has made a server in place join the mesh, so its clients must reconnect for the routes
+	justJoined bool             // a reload has made the server join the mesh, so its clients must reconnect for the routes
 	device     string           // the name of the interface
 
-	// Only a server in place has these fields.
 	clients                     serverconf.Clients // the content of OpenVPN's client-config-dir, which has a file for each client
 	clientsRead, clientsChanged time.Time          // when clients was read, and the directory's modification time then
 	writeErrors                 []error            // the last results of writing the status file and the pool file
@@ -89,15 +91,11 @@ func (s *server) open(ctx context.Context) error {
 	if err != nil && s.crl.lists == nil { // with lists from an earlier read, the server starts despite the error
 		return err
 	}
-	cfg := s.conf.ServerConfig()
-	if cfg.Replacement != nil { // a server in place
-		err = s.completeReplacementLocked(cfg.Replacement)
-	} else {
-		cfg.Leases, err = s.leases.load(s.conf.Server, s.set.log)
-	}
+	cfg, err := s.endpointConfigLocked()
 	if err != nil {
 		return err
 	}
+	s.readClientsLocked()
 	device, err := s.set.openDevice(&s.conf)
 	if err != nil {
 		return err
@@ -114,6 +112,28 @@ func (s *server) open(ctx context.Context) error {
 	}
 	s.since = time.Now()
 	return nil
+}
+
+// endpointConfigLocked returns the configuration of the endpoint with what only the running server can supply: the leases,
+// the check of the current CRL, and the ACL's decision whether packets between two clients may bypass the kernel.
+func (s *server) endpointConfigLocked() (cfg openvpn.ServerConfig, err error) {
+	c := s.conf.Server
+	cfg = s.conf.ServerConfig()
+	if c.StoresLeases {
+		if cfg.Leases, err = s.leases.load(c, s.set.log); err != nil {
+			return cfg, err
+		}
+	}
+	r := cfg.Replacement
+	if r == nil {
+		return cfg, nil
+	}
+	if verify := r.Verify; c.StrictCRL {
+		r.Verify = func(chain []*x509.Certificate) error { return errors.Join(s.checkCRL(), verify(chain)) }
+	}
+	r.Direct = s.set.cfg.Unfiltered
+	r.Leases, err = c.PoolFile.Read()
+	return cfg, err
 }
 
 // run follows the endpoint, and opens a new endpoint whenever there is none, until ctx ends.
@@ -133,18 +153,11 @@ func (s *server) run(ctx context.Context) {
 // when ctx ends.
 //
 // follow saves the state and wakes the set when the clients change, and when another gateway of the site starts or stops
-// to have the same pool. Normally, the saved state is the leases. For a server in place, it is the status file and the
-// pool file, which follow also writes at the interval of the status file.
+// to have the same pool. It also saves the state at the interval of the status file.
 func (s *server) follow(ctx context.Context, endpoint *openvpn.Server) error {
-	file := s.spec().openVPN.Server.File // nil unless the server is in place
-	save := func() { s.saveLeases(endpoint) }
-	var statusDue <-chan time.Time
-	if file != nil {
-		save = func() { s.writeFiles(file, endpoint) }
-		statusDue = time.Tick(file.Status.Interval)
-		save()
-	}
-	defer save()
+	statusDue := time.Tick(s.spec().openVPN.Server.StatusFile.Interval) // nil without an interval
+	s.save(endpoint)
+	defer s.save(endpoint)
 	ended := make(chan error, 1)
 	go func() { ended <- endpoint.Wait() }() // ends with the endpoint
 	ticker := time.NewTicker(pollInterval)
@@ -158,28 +171,22 @@ func (s *server) follow(ctx context.Context, endpoint *openvpn.Server) error {
 			s.set.log.Error("attachment ended and is restarted", "attachment", s.name, "err", err)
 			return err
 		case <-statusDue:
-			save()
+			s.save(endpoint)
 			continue
 		case <-ticker.C:
 		}
 		s.poll()
 		_, nowShared := s.set.cfg.Mesh.AttachedElsewhere()[s.spec().openVPN.Server.Pool.Subnet]
 		if s.hasEvents.Swap(false) || nowShared != shared {
-			save()
+			s.save(endpoint)
 			s.set.wake()
 		}
 		shared = nowShared
 	}
 }
 
-func (s *server) saveLeases(endpoint *openvpn.Server) {
-	if err := s.leases.save(endpoint.Leases()); err != nil {
-		s.set.log.Warn("addresses of clients are not stored", "attachment", s.name, "err", err)
-	}
-}
-
 // poll passes a changed CRL and new prefixes of the mesh to the endpoint, and makes clients reconnect that lack a route.
-// For a server in place, it also reads the client-config-dir.
+// It also reads the client-config-dir.
 func (s *server) poll() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -187,7 +194,7 @@ func (s *server) poll() {
 		s.justJoined = false
 		s.endpoint.RefreshRoutes() // makes the clients reconnect that lack a route
 	}
-	if s.conf.InPlace() && s.readClientsLocked() {
+	if s.readClientsLocked() {
 		s.set.wake() // passes the fixed addresses of the clients to the ACL
 	}
 	// All routes that are new within one poll interval cause a single reconnection.
@@ -280,7 +287,7 @@ func (s *server) reconfigure(w spec) error {
 			return err
 		}
 	}
-	if w.openVPN.InPlace() && w.openVPN.JoinsMesh() {
+	if w.openVPN.Server.ReconnectOnJoin && w.openVPN.JoinsMesh() {
 		s.justJoined = s.justJoined || !s.conf.JoinsMesh() // stays set until poll has made the clients reconnect
 	} else {
 		s.justJoined = false
@@ -308,42 +315,39 @@ func withoutReloadable(o conf.OpenVPN) conf.OpenVPN {
 // The subnets of the pool are routed as a whole, so that no route changes when a laptop connects or leaves. Any other
 // configured prefix is routed while it overlaps an address or a prefix of a connected client.
 //
-// Another gateway of the site may have the same pool. A server without clients then leaves the pool to that gateway.
-// A server with clients adds longer prefixes for its range, which is its part of the pool for dynamic addresses, and for
-// the fixed addresses of its clients. The longest match then leads each packet to the gateway that has the client.
+// With SharesPool, another gateway of the site may have the same pool. A server without clients then leaves the pool
+// to that gateway. A server with clients adds longer prefixes for its range, which is its part of the pool for dynamic
+// addresses, and for the fixed addresses of its clients. The longest match then leads each packet to the gateway that has the client.
 func (s *server) attachment() (core.Attachment, []core.Route, bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.endpoint == nil {
 		return core.Attachment{}, nil, false
 	}
-	if s.conf.InPlace() {
-		a, routes := s.hostAttachmentLocked()
-		return a, routes, true
+	c := s.conf.Server
+	a := core.Attachment{Interface: s.device, MTU: s.conf.Tunnel.MTU, Local: c.Local, HostTunnel: c.HostTunnel}
+	if c.HostTunnel == nil { // the gateway changes no packet of a host tunnel
+		a.ClampMTU = clampMTU(&s.conf)
 	}
-	pool := s.conf.Server.Pool
-	a := core.Attachment{Interface: s.conf.Device, MTU: s.conf.Tunnel.MTU, ClampMTU: clampMTU(&s.conf), Local: pool.Local()}
 	clients := s.assignedLocked()
-	_, shared := s.set.cfg.Mesh.AttachedElsewhere()[pool.Subnet]
+	_, isElsewhere := s.set.cfg.Mesh.AttachedElsewhere()[c.Pool.Subnet]
+	shared := c.SharesPool && isElsewhere
 	if shared && len(clients) == 0 {
 		return a, nil, true
 	}
-	a.Certificates = s.certificatesLocked()
-	local := append(pool.Subnets(), pool.Range()...) // the addresses that this server serves
-	for _, c := range clients {
-		local = append(local, s.applied.Clients[c.Name].Fixed()...)
+	a.Certificates = certificatesOf(clients, s.reservedLocked())
+	inUse := c.Pool.Subnets()
+	for _, client := range clients {
+		inUse = append(inUse, client.Routes...)
 	}
 	var prefixes []netip.Prefix
 	for _, p := range s.conf.Prefixes {
-		if slices.ContainsFunc(local, p.Overlaps) {
+		if slices.ContainsFunc(inUse, p.Overlaps) || slices.ContainsFunc(c.Local, p.Contains) {
 			prefixes = append(prefixes, p)
 		}
 	}
-	// With a shared pool, the longer prefixes are added.
-	for _, p := range local {
-		if shared && within(p, prefixes) && !slices.Contains(prefixes, p) {
-			prefixes = append(prefixes, p)
-		}
+	if shared {
+		prefixes = s.withOwnPartLocked(prefixes, clients)
 	}
 	var routes []core.Route
 	for _, p := range prefixes {
@@ -352,25 +356,17 @@ func (s *server) attachment() (core.Attachment, []core.Route, bool) {
 	return a, routes, true
 }
 
-// assignedLocked returns the clients that have addresses, including those that are still connecting, in a stable order.
-func (s *server) assignedLocked() []openvpn.ClientStatus {
-	status := s.endpoint.Status()
-	clients := append(status.Clients, status.Connecting...)
-	slices.SortFunc(clients, func(a, b openvpn.ClientStatus) int { return cmp.Compare(a.ID, b.ID) })
-	return clients
-}
-
-// certificatesLocked returns core.Attachment.Certificates: the fixed and the leased addresses of each common name. It
-// includes the clients that are not connected, so that the ACL applies to the first packet of a client that returns.
-func (s *server) certificatesLocked() map[string][]netip.Prefix {
-	out := make(map[string][]netip.Prefix)
-	for name, c := range s.applied.Clients {
-		if !c.Disabled {
-			out[name] = c.Fixed()
+// withOwnPartLocked adds the longer prefixes for this server's part of a shared pool.
+func (s *server) withOwnPartLocked(prefixes []netip.Prefix, clients []openvpn.ClientStatus) []netip.Prefix {
+	pool := s.conf.Server.Pool
+	own := append(pool.Subnets(), pool.Range()...)
+	for _, c := range clients {
+		own = append(own, s.applied.Clients[c.Name].Fixed()...)
+	}
+	for _, p := range own {
+		if within(p, prefixes) && !slices.Contains(prefixes, p) {
+			prefixes = append(prefixes, p)
 		}
 	}
-	for _, l := range s.endpoint.Leases() {
-		out[l.Name] = append(out[l.Name], openvpn.ClientConfig{Address: l.Address, Address6: l.Address6}.Fixed()...)
-	}
-	return out
+	return prefixes
 }

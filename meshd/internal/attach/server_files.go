@@ -1,86 +1,76 @@
 package attach
 
 import (
-	"crypto/x509"
+	"bytes"
 	"errors"
 	"fmt"
 	"io/fs"
-	"os"
+	"log/slog"
+	"net/netip"
+	"slices"
 	"time"
 
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
+	"github.com/planetmesh/planetmesh/overlay/core"
+	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
 
-// crlFile has the last valid content of a server's certificate revocation list (CRL). If the file later becomes unreadable
-// or expires, the last valid lists stay in effect, so that a revoked client stays refused.
-type crlFile struct {
-	lists []*x509.RevocationList
-	info  fs.FileInfo // identifies the version of the file from which lists were read
-	err   error       // the error of the last refresh
+// save writes the files that the description of the server names: the leases in the state directory, the pool file and the
+// status file. It keeps the errors of the last two for the status. Only the goroutine of the server calls it.
+func (s *server) save(endpoint *openvpn.Server) {
+	c := s.spec().openVPN.Server
+	leases := endpoint.Leases()
+	if c.StoresLeases {
+		if err := s.leases.save(leases); err != nil {
+			s.set.log.Warn("addresses of clients are not stored", "attachment", s.name, "err", err)
+		}
+	}
+	statusErr := c.StatusFile.Write(endpoint.Status().Clients, time.Now())
+	var poolErr error
+	if !s.wrotePool || !slices.Equal(leases, s.pooled) {
+		poolErr = c.PoolFile.Write(leases)
+		s.pooled = leases
+		s.wrotePool = poolErr == nil
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.writeErrors = []error{statusErr, poolErr}
 }
 
-// refresh reads the file if it has changed. After an error the previous lists stay in effect.
-func (f *crlFile) refresh(o *conf.OpenVPN) error {
-	if o.InPlace() && o.Server.CRL == "" && f.lists != nil { // the CRL is inline in server.conf, and was read already
+// leaseFile stores the dynamic addresses of a server's clients, in the format of OpenVPN's ifconfig-pool-persist.
+type leaseFile struct {
+	store core.Store
+	name  string
+	saved []byte // the content of the file, so that save can skip a write that changes nothing
+}
+
+// load returns the stored leases, by the name of the client. Until this gateway has stored any, it returns the leases from
+// the file of the OpenVPN server that it replaces. If the stored file cannot be read, load returns no leases, and the
+// clients get new addresses.
+func (f *leaseFile) load(c *conf.Server, log *slog.Logger) (map[string]netip.Addr, error) {
+	text, err := f.store.Load(f.name)
+	if errors.Is(err, fs.ErrNotExist) {
+		return c.ReadLeases()
+	}
+	if err != nil {
+		log.Warn("leases of the last run are lost", "err", err)
+		return map[string]netip.Addr{}, nil
+	}
+	f.saved = text
+	return conf.ParseLeases(f.name, string(text))
+}
+
+func (f *leaseFile) save(leases []openvpn.Lease) error {
+	var text []byte
+	for _, l := range leases {
+		text = fmt.Appendf(text, "%s,%v\n", l.Name, l.Address)
+	}
+	if bytes.Equal(text, f.saved) {
 		return nil
 	}
-	info, _ := os.Stat(o.Server.CRL) // after an error, SameFile is false, and ReadCRLs returns the same error
-	unchanged := os.SameFile(info, f.info) && info.ModTime().Equal(f.info.ModTime()) && info.Size() == f.info.Size()
-	if f.err == nil && unchanged {
-		return nil
+	if err := f.store.Save(f.name, text); err != nil {
+		return err
 	}
-	lists, err := o.ReadCRLs()
-	f.err = err
-	if err == nil {
-		f.lists = lists
-		f.info = info
-	}
-	return err
-}
-
-// damage returns an error while the file exists and has no valid CRL. A server in place then refuses every client, as
-// OpenVPN does. A missing file is no damage, because OpenVPN then keeps its lists (tls_ctx_reload_crl in ssl.c).
-func (f *crlFile) damage() error {
-	if f.err == nil || errors.Is(f.err, fs.ErrNotExist) {
-		return nil
-	}
-	return fmt.Errorf("the CRL cannot be read: %w", f.err)
-}
-
-// problem says why recent revocations may be missing, or returns "".
-func (f *crlFile) problem() string {
-	if f.err != nil {
-		return "the previous CRL stays in effect until meshd restarts: " + f.err.Error()
-	}
-	if list := f.expired(); list != nil {
-		return fmt.Sprintf("the CRL of %q expired on %s and stays in effect; make a new CRL",
-			list.Issuer, list.NextUpdate.Format(time.DateOnly))
-	}
-	return ""
-}
-
-// expired returns a list whose next update is overdue, or nil.
-func (f *crlFile) expired() *x509.RevocationList {
-	for _, list := range f.lists {
-		if !list.NextUpdate.IsZero() && time.Now().After(list.NextUpdate) {
-			return list
-		}
-	}
-	return nil
-}
-
-// checkServers returns an *Error for the first server whose server.conf or CRL cannot be read.
-func checkServers(specs ...spec) error {
-	for _, w := range specs {
-		if w.openVPN == nil || w.openVPN.Server == nil {
-			continue
-		}
-		if fault := w.openVPN.Server.Fault; fault != "" {
-			return &Error{"openvpn", w.openVPN.Name, errors.New(fault)}
-		}
-		if _, err := w.openVPN.ReadCRLs(); err != nil {
-			return &Error{"openvpn", w.openVPN.Name, err}
-		}
-	}
+	f.saved = text
 	return nil
 }

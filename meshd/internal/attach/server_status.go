@@ -35,9 +35,9 @@ func (s *server) status() []Status {
 	}
 	own.InPlace = s.conf.InPlace()
 	own.MeshRoutes = s.conf.JoinsMesh()
-	// A fault is a reason why no client can connect. A damaged CRL is a fault only for a server in place.
+	// A fault is a reason why no client can connect.
 	fault := own.setCertificates(s.conf.CheckCertificates(s.crl.lists, time.Now()))
-	if err := s.crl.damage(); fault == "" && err != nil && s.conf.InPlace() {
+	if err := s.crl.damage(); fault == "" && err != nil && s.conf.Server.StrictCRL {
 		fault = err.Error()
 	}
 	if s.endpoint == nil {
@@ -79,13 +79,13 @@ func (s *server) status() []Status {
 // else "". elsewhere is true for the prefixes that are in use at the site's other gateways.
 //
 // Two servers may share a pool if each has its own range of dynamic addresses, or if the clients have fixed addresses.
-// A server in place must not share a pool if it announces prefixes.
+// Without SharesPool, a server must not share a pool if it announces prefixes.
 func (s *server) poolConflictLocked(clients []openvpn.ClientStatus, elsewhere map[netip.Prefix]bool) string {
 	pool := s.conf.Server.Pool
 	if !elsewhere[pool.Subnet] {
 		return ""
 	}
-	if s.conf.InPlace() {
+	if !s.conf.Server.SharesPool {
 		if len(s.conf.Prefixes) > 0 {
 			return "another gateway of this site announces the same pool; give each server its own subnet"
 		}
@@ -153,7 +153,8 @@ func writeFix(err error) string {
 func (s *server) clientStatusLocked(row Status, c openvpn.ClientStatus) Status {
 	row.Name = s.name + "/" + c.Name
 	// With duplicate-cn, several clients may have one name, and the address tells their rows apart.
-	if s.conf.Server.DuplicateCN && (len(c.Prefixes) == 0 || s.conf.InPlace()) {
+	// The endpoint admits only one client for a name that has prefixes in its settings.
+	if s.conf.Server.DuplicateCN && len(s.applied.Clients[c.Name].Prefixes) == 0 {
 		row.Name += "/" + c.Address.String()
 	}
 	row.State = StateConnecting

@@ -4,13 +4,16 @@ import (
 	"crypto/x509"
 	"encoding/pem"
 	"fmt"
+	"net/netip"
 	"os"
 	"path/filepath"
+	"reflect"
 	"strings"
 	"syscall"
 	"testing"
 
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
+	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
 
 func TestDamagedCRLStopsOnlyItsServer(t *testing.T) {
@@ -49,6 +52,22 @@ func TestDamagedCRLStopsOnlyItsServer(t *testing.T) {
 	}
 	if got := w.mesh.attached()[0].ClampMTU; got != 1200-24 {
 		t.Errorf("mssfix 1200 clamps to %d", got)
+	}
+}
+
+func TestNoOtherNameKeepsAddressesFromWhichAConnectedClientMaySend(t *testing.T) {
+	list := func(texts ...string) (prefixes []netip.Prefix) {
+		for _, text := range texts {
+			prefixes = append(prefixes, netip.MustParsePrefix(text))
+		}
+		return prefixes
+	}
+	bob := list("10.5.0.0/16", "10.8.0.2/32")
+	got := certificatesOf([]openvpn.ClientStatus{{Name: "bob", Routes: bob}}, map[string][]netip.Prefix{
+		"anna": list("10.5.1.0/24", "10.5.2.7/32", "10.0.0.0/8", "10.8.0.2/32", "10.8.0.3/32"), "bob": bob,
+	})
+	if want := (map[string][]netip.Prefix{"anna": list("10.8.0.3/32"), "bob": bob}); !reflect.DeepEqual(got, want) {
+		t.Errorf("got %v, want %v", got, want)
 	}
 }
 

@@ -90,6 +90,12 @@ type TLS struct {
 	WrapKey          string       // path
 	WrapDirection    openvpn.Direction
 	MinVersion       uint16 // as in crypto/tls
+
+	// Only an OpenVPN file sets these fields.
+	MaxVersion       uint16
+	HandshakeTimeout time.Duration
+	PeerUsage        bool // the peer's certificate must have the key usage of its role, as it must with CA
+	Epochs           bool // the data format aead-epoch is offered
 }
 
 // Defaults of an attachment.

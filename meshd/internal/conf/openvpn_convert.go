@@ -55,17 +55,20 @@ func (o *OpenVPN) addTLS(c *openvpn.Config) {
 // endpointTLS returns the TLS settings of o, for both Endpoint and ServerConfig.
 func (o *OpenVPN) endpointTLS() *openvpn.TLS {
 	t := &openvpn.TLS{
-		Certificate:   o.Keys.Certificate,
-		CAs:           o.Keys.CAs,
-		Fingerprints:  o.TLS.PeerFingerprints,
-		PeerUsage:     o.TLS.CA != "",
-		MinVersion:    o.TLS.MinVersion,
-		Wrap:          o.TLS.Wrap,
-		WrapKey:       o.Keys.Wrap,
-		WrapDirection: o.TLS.WrapDirection,
-		Ciphers:       o.DataCiphers,
-		Fallback:      o.Cipher,
-		RenegInterval: o.Renegotiate,
+		Certificate:      o.Keys.Certificate,
+		CAs:              o.Keys.CAs,
+		Fingerprints:     o.TLS.PeerFingerprints,
+		PeerUsage:        o.TLS.CA != "" || o.TLS.PeerUsage,
+		MinVersion:       o.TLS.MinVersion,
+		MaxVersion:       o.TLS.MaxVersion,
+		Epochs:           o.TLS.Epochs,
+		HandshakeTimeout: o.TLS.HandshakeTimeout,
+		Wrap:             o.TLS.Wrap,
+		WrapKey:          o.Keys.Wrap,
+		WrapDirection:    o.TLS.WrapDirection,
+		Ciphers:          o.DataCiphers,
+		Fallback:         o.Cipher,
+		RenegInterval:    o.Renegotiate,
 	}
 	if o.Mode == ModeTLSServer {
 		t.Role = openvpn.TLSServer
@@ -92,19 +95,10 @@ func (o *OpenVPN) ServerConfig() openvpn.ServerConfig {
 		Digest: o.Auth, Framing: o.Compression, Fragment: o.Fragment, MTU: o.Tunnel.MTU, Ping: o.Ping, PingRestart: o.PingRestart,
 		Pool: o.Server.Pool, DuplicateCN: o.Server.DuplicateCN, MaxClients: o.Server.MaxClients,
 	}
-	if f := o.Server.File; f != nil {
-		completeTLS(&c.TLS, f)
+	if f := o.Server.Imitated; f != nil {
 		c.Replacement = replacement(f)
 	}
 	return c
-}
-
-// completeTLS adds the settings that only an OpenVPN file has.
-func completeTLS(t *openvpn.TLS, f *serverconf.Server) {
-	t.PeerUsage = f.RemoteCertTLS
-	t.MaxVersion = f.MaxTLS
-	t.HandshakeTimeout = f.HandshakeTimeout
-	t.Epochs = f.Version >= serverconf.V27
 }
 
 // replacement returns the settings with which meshd's server behaves like the OpenVPN process that ran the server.conf f.

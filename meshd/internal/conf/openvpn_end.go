@@ -93,9 +93,6 @@ func (o *OpenVPN) completeEnd(c *openvpn.Config) {
 		AnyPort: f.Listen.Port() == 0, MSSFix: f.MSSFix, OverIPv4: f.IPv4Only,
 		TLS: f.TLSLimits, CRLs: o.currentCRLs, Verify: f.Verify, Push: f.Tunnel.Push,
 	}
-	if c.TLS != nil {
-		completeTLS(c.TLS, f)
-	}
 }
 
 // currentCRLs is ReadCRLs for a handshake. As in OpenVPN, an expired CRL refuses the peer.

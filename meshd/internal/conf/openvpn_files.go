@@ -17,14 +17,14 @@ import (
 
 // ReadCRLs reads the revocation lists of an entry, if it has any. It needs the Keys that Load read.
 func (o *OpenVPN) ReadCRLs() ([]*x509.RevocationList, error) {
-	var path string
-	if original := o.Original(); original != nil && original.File != nil {
-		if inline := original.File.InlineCRL; inline != "" {
-			return parseCRLs(pemLines([]byte(inline)), o.Keys.authorities)
-		}
-		path = original.File.CRL
-	} else if o.Server != nil {
-		path = o.Server.CRL
+	var path, inline string
+	if o.Server != nil {
+		path, inline = o.Server.CRL, o.Server.InlineCRL
+	} else if o.End != nil && o.End.File != nil {
+		path, inline = o.End.File.CRL, o.End.File.InlineCRL
+	}
+	if inline != "" {
+		return parseCRLs(pemLines([]byte(inline)), o.Keys.authorities)
 	}
 	if path == "" {
 		return nil, nil

@@ -52,10 +52,7 @@ func (o *OpenVPN) MeshRoutes(known []netip.Prefix) []netip.Prefix {
 		return nil
 	}
 	own := append(o.Routed(), o.Prefixes...)
-	// The server's own prefixes are pushed only with clientToClient. For a server in place, the server.conf alone says
-	// which clients reach each other.
-	pushesOwn := o.Server.Settings.ClientToClient && !o.InPlace()
-	isLeftOut := func(p netip.Prefix) bool { return !pushesOwn && Covers(own, p) }
+	isLeftOut := func(p netip.Prefix) bool { return !o.Server.OwnRoutes && Covers(own, p) }
 	return Outermost(slices.DeleteFunc(slices.Clone(known), isLeftOut))
 }
 
@@ -143,9 +140,14 @@ func (o *OpenVPN) TakeServerFile(report serverconf.Report) (refusals inputerr.Li
 		return report.Refusals
 	}
 	o.Keys, refusals = readInPlaceKeys(report.Keys)
-	if len(refusals) > 0 {
-		return refusals
+	if len(refusals) == 0 {
+		o.take(f)
 	}
+	return refusals
+}
+
+// take converts the options of an OpenVPN file to the fields of an entry.
+func (o *OpenVPN) take(f *serverconf.Server) {
 	o.Transport = f.Transport
 	o.Listen = f.Listen
 	o.Device = cmp.Or(o.Device, f.Device)
@@ -156,20 +158,34 @@ func (o *OpenVPN) TakeServerFile(report serverconf.Report) (refusals inputerr.Li
 	o.Compression = f.Framing
 	o.Fragment = f.Fragment
 	o.Renegotiate = f.Renegotiate
-	o.TLS = &TLS{Wrap: f.Wrap, WrapDirection: f.WrapDirection, MinVersion: f.MinTLS}
+	o.TLS = &TLS{
+		Wrap: f.Wrap, WrapDirection: f.WrapDirection, MinVersion: f.MinTLS, MaxVersion: f.MaxTLS,
+		HandshakeTimeout: f.HandshakeTimeout, PeerUsage: f.RemoteCertTLS, Epochs: f.Version >= serverconf.V27,
+	}
 	o.Original().File = f
 	if o.End != nil {
 		o.takeEnd(f)
-		return nil
+	} else {
+		o.Server.take(f)
 	}
-	s := o.Server
+}
+
+// take converts the options of a server.conf to the description of the server.
+func (s *Server) take(f *serverconf.Server) {
 	s.Pool = f.Pool
-	s.CRL = f.CRL
+	s.Local = f.Local()
 	s.RemoteCertTLS = f.RemoteCertTLS
 	s.DuplicateCN = f.DuplicateCN
 	s.MaxClients = f.MaxClients
 	s.Settings.ClientToClient = f.ClientToClient
-	return nil
+	s.HostTunnel = &f.Interface
+	s.ReconnectOnJoin = true
+	s.Imitated = f
+	s.CRL = f.CRL
+	s.InlineCRL = f.InlineCRL
+	s.StrictCRL = true
+	s.PoolFile = f.Leases
+	s.StatusFile = f.Status
 }
 
 // CheckServerFiles checks the files that a server in place reads while it runs: the clients' files, the CRLs and the leases.
@@ -180,7 +196,7 @@ func (o *OpenVPN) CheckServerFiles() (refusals, warnings inputerr.List) {
 	if _, err := o.ReadCRLs(); err != nil {
 		refusals = append(refusals, inputerr.Error{Problem: "crl-verify: " + err.Error(), Fix: "make the CRL with easyrsa gen-crl"})
 	}
-	if _, err := file.ReadLeases(); err != nil {
+	if _, err := file.Leases.Read(); err != nil {
 		refusals = append(refusals, inputerr.Error{Problem: "ifconfig-pool-persist: " + err.Error()})
 	}
 	return refusals, clients.Warnings

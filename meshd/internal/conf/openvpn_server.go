@@ -14,21 +14,45 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/planetmesh/planetmesh/internal/text/yamldoc"
+	"github.com/planetmesh/planetmesh/meshd/internal/serverconf"
+	"github.com/planetmesh/planetmesh/overlay/core"
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
 
-// Server is the key "server" of an entry in mode server. A change of a field outside Reloadable restarts the server.
+// Server describes an OpenVPN server. Both the keys of an entry and a server.conf are converted to it where they are read,
+// so the code that runs a server does not ask which of them it came from.
+// A change of a field outside Reloadable restarts the server.
 type Server struct {
 	Reloadable
 
 	Pool          openvpn.Pool // the addresses for clients
+	Local         []netip.Addr // the server's own addresses in the tunnel
 	CryptV2Key    string       // path, or empty
-	Leases        string       // path of OpenVPN's ifconfig-pool-persist file, or empty
 	RemoteCertTLS bool         // a client's certificate must have the key usage of a client
 	DuplicateCN   bool         // several clients with one common name may be connected at once
 	MaxClients    int
 
-	Original // only for a server in place; see OpenVPN.InPlace
+	// HostTunnel leaves the packets of the clients to the routes, the firewall and the NAT of the host. If it is nil, the
+	// gateway routes them, and the clients reach the internet only through an exit.
+	HostTunnel *core.HostTunnel
+	// SharesPool says that another gateway of the site may serve the same pool.
+	SharesPool bool
+	// ReconnectOnJoin makes the clients reconnect for the routes of the mesh when a reload turns MeshRoutes on.
+	ReconnectOnJoin bool
+
+	// Imitated has the options of the OpenVPN process whose protocol and pushed text the server reproduces, and reads the
+	// clients' settings from that process's client-config-dir. If it is nil, Settings has the clients and the pushed options.
+	Imitated *serverconf.Server
+
+	InlineCRL string // the CRLs themselves, in place of the file CRL
+	StrictCRL bool   // a damaged or expired CRL refuses every client; otherwise the last valid CRL stays in effect
+
+	StoresLeases bool                  // the state directory keeps the leases
+	Leases       string                // the file from which the first stored leases come, or empty
+	PoolFile     serverconf.LeaseFile  // keeps the leases outside the state directory; may be zero
+	StatusFile   serverconf.StatusFile // may be zero
+
+	Original // zero unless the entry names a server.conf
 }
 
 // Reloadable has the keys that a running server can change.
@@ -36,6 +60,7 @@ type Reloadable struct {
 	Settings           openvpn.Settings // without CRLs and routes
 	CRL                string           // path, or empty
 	MeshRoutes         bool             // the prefixes of the mesh are pushed
+	OwnRoutes          bool             // with MeshRoutes, the server's own prefixes are pushed too
 	ReconnectForRoutes bool             // clients that lack such a prefix must reconnect
 	MSSFix             int              // the largest UDP payload that a TCP segment may cause, in bytes; 0 means the default
 	Imported           ClientDir        // the origin of Settings.Clients, if any
@@ -45,7 +70,7 @@ const maxPushOptions = 256
 
 // server reads the key "server" of an entry that has its settings in YAML. It returns nil if n is not a mapping.
 func (p *parser) server(n *yaml.Node, field string) *Server {
-	s := &Server{Reloadable: Reloadable{MeshRoutes: true}, MaxClients: openvpn.DefaultMaxClients}
+	s := &Server{Reloadable: Reloadable{MeshRoutes: true}, MaxClients: openvpn.DefaultMaxClients, SharesPool: true, StoresLeases: true}
 	var topology string
 	subnet := func(out *netip.Prefix) yamldoc.Read {
 		return func(n *yaml.Node, field string) {
@@ -85,6 +110,8 @@ func (p *parser) server(n *yaml.Node, field string) *Server {
 	s.Pool.Net30 = topology == "net30"
 	s.Pool.First = dynamic[0]
 	s.Pool.Last = dynamic[1]
+	s.Local = s.Pool.Local()
+	s.OwnRoutes = s.Settings.ClientToClient
 	if !p.Broken(field) {
 		p.checkAddresses(s, field, fields)
 	}

@@ -9,13 +9,13 @@ import (
 	"encoding/pem"
 	"fmt"
 	"math/big"
+	"net/netip"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/planetmesh/planetmesh/meshd/internal/serverconf"
-	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
 
 func TestServerFaultsNameTheirLine(t *testing.T) {
@@ -104,14 +104,40 @@ func TestOnlyAFileOfOpenVPN27OffersEpochs(t *testing.T) {
 	for version, want := range map[serverconf.Version]bool{serverconf.V26: false, serverconf.V27: true} {
 		const common = "dev tun\nca c\ncert c\nkey k\n"
 		source := serverconf.Source{Version: version}
-		server := OpenVPN{TLS: new(TLS), Server: new(Server)}
-		server.Server.File = serverconf.Parse(source, []byte(common+"server 10.8.0.0 255.255.255.0")).Server
+		server := OpenVPN{Server: &Server{Original: Original{Source: serverconf.Source{File: "/server.conf"}}}}
+		server.take(serverconf.Parse(source, []byte(common+"server 10.8.0.0 255.255.255.0")).Server)
 		source.Tunnel = true
-		end := OpenVPN{End: &Original{File: serverconf.Parse(source, []byte(common+"tls-server\nifconfig 10.9.0.1 10.9.0.2")).Server}}
-		endpoint := openvpn.Config{TLS: new(openvpn.TLS)}
-		end.completeEnd(&endpoint)
-		if server.ServerConfig().TLS.Epochs != want || endpoint.TLS.Epochs != want {
+		end := OpenVPN{End: new(Original)}
+		end.take(serverconf.Parse(source, []byte(common+"tls-server\nifconfig 10.9.0.1 10.9.0.2")).Server)
+		if server.ServerConfig().TLS.Epochs != want || end.Endpoint().TLS.Epochs != want {
 			t.Errorf("%v: want %v for a server and for the end of a tunnel", version, want)
+		}
+	}
+}
+
+func TestKeysAndFileOfAServerKeepTheirDifferences(t *testing.T) {
+	c, err := Parse("f", []byte(`{device: tun, openvpn: [{name: vpn, mode: server, listen: ':1194', tls: {cert: c, key: k, ca: a},
+  server: {subnet: 10.8.0.0/24, clientToClient: true}}]}`))
+	if err != nil {
+		t.Fatal(err)
+	}
+	keys := c.OpenVPN[0]
+	file := OpenVPN{Prefixes: keys.Prefixes, Server: &Server{Reloadable: Reloadable{MeshRoutes: true}}}
+	file.Server.Source.File = "/server.conf"
+	const text = "dev tun\nca c\ncert c\nkey k\ntopology subnet\nserver 10.8.0.0 255.255.255.0\nclient-to-client"
+	file.take(serverconf.Parse(serverconf.Source{Version: serverconf.DefaultVersion}, []byte(text)).Server)
+	for o, isFile := range map[*OpenVPN]bool{&keys: false, &file: true} {
+		if want := []netip.Addr{netip.MustParseAddr("10.8.0.1")}; !slices.Equal(o.Server.Local, want) {
+			t.Errorf("the server has the addresses %v, want %v", o.Server.Local, want)
+		}
+		if needsNoExit := o.Server.HostTunnel != nil; needsNoExit != isFile {
+			t.Errorf("with a file %v: the host routes the clients: %v", isFile, needsNoExit)
+		}
+		if imitates := o.ServerConfig().Replacement != nil; imitates != isFile {
+			t.Errorf("with a file %v: the server pushes OpenVPN's text: %v", isFile, imitates)
+		}
+		if pushed := o.MeshRoutes(o.Prefixes); (len(pushed) == 0) != isFile {
+			t.Errorf("with a file %v: of its own prefixes, the server pushes %v", isFile, pushed)
 		}
 	}
 }

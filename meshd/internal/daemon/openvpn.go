@@ -17,7 +17,7 @@ import (
 func (p *plan) serverFindings(self core.SelfStatus, known []netip.Prefix) (found []core.Finding) {
 	reachable := slices.Concat(known, p.usable.Prefixes())
 	for _, o := range p.usable.OpenVPN {
-		if o.Server == nil || o.InPlace() { // the host forwards and answers for a server in place
+		if o.Server == nil {
 			continue
 		}
 		for _, f := range slices.Concat(unreachablePushes(o.Server, self, reachable), unansweredDNS(o.Server, p.conf.DNS), editedClientDir(o.Server.Imported)) {

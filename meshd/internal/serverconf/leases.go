@@ -15,17 +15,17 @@ type LeaseFile struct {
 	Path string // empty without the option
 	// Fixed says that the interval is 0: the file is only read, and its addresses go to no other client.
 	Fixed bool
+
+	written  bool // OpenVPN would write the file
+	withIPv6 bool // the lines have a field for the IPv6 address
 }
 
-// writesLeases reports whether the server writes the lease file. With duplicate-cn, OpenVPN records no client names.
-func (s *Server) writesLeases() bool { return s.Leases.Path != "" && !s.Leases.Fixed && !s.DuplicateCN }
-
-// ReadLeases reads the lease file. Without the option or the file, there are no leases.
-func (s *Server) ReadLeases() ([]openvpn.Lease, error) {
-	if s.Leases.Path == "" {
+// Read reads the lease file. Without the option or the file, there are no leases.
+func (f LeaseFile) Read() ([]openvpn.Lease, error) {
+	if f.Path == "" {
 		return nil, nil
 	}
-	text, err := ReadFile(s.Leases.Path)
+	text, err := ReadFile(f.Path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
 	}
@@ -46,20 +46,20 @@ func parseLeases(text string) (leases []openvpn.Lease) {
 	return leases
 }
 
-// WriteLeases writes the lease file if OpenVPN would write it.
-func (s *Server) WriteLeases(leases []openvpn.Lease) error {
-	if !s.writesLeases() {
+// Write writes the lease file if OpenVPN would write it.
+func (f LeaseFile) Write(leases []openvpn.Lease) error {
+	if !f.written {
 		return nil
 	}
 	var text []byte
 	for _, l := range leases {
 		text = fmt.Appendf(text, "%s,%v", l.Name, l.Address)
-		if s.Version > V24 {
+		if f.withIPv6 {
 			text = fmt.Appendf(text, ",%s", addressText(l.Address6))
 		}
 		text = append(text, '\n')
 	}
-	return overwrite(s.Leases.Path, text)
+	return overwrite(f.Path, text)
 }
 
 func addressText(a netip.Addr) string {

@@ -261,14 +261,18 @@ func (r *reader) readFiles() {
 	s := r.server
 	const defaultFormat, lastFormat = 1, 3
 	format := r.number(r.last("status-version"), 0, defaultFormat, 1, lastFormat)
-	s.Status = StatusFile{Path: r.path(r.last("status")), Version: format, Interval: time.Minute}
+	s.Status = StatusFile{
+		Path: r.path(r.last("status")), Version: format, Interval: time.Minute,
+		release: s.Version, transport: s.Transport, ipv4Only: s.IPv4Only,
+	}
 	for _, o := range r.all("status") { // a line without an interval keeps the previous interval
 		s.Status.Interval = r.seconds(o, 1, int(s.Status.Interval/time.Second))
 	}
 	// In "ifconfig-pool-persist FILE [SECONDS]", 0 seconds make the file read-only. Any other interval has the same effect
 	// here as no interval, so the fallback of 1 only stands for "not 0".
 	persist := r.last("ifconfig-pool-persist")
-	s.Leases = LeaseFile{Path: r.path(persist), Fixed: r.seconds(persist, 1, 1) == 0}
+	s.Leases = LeaseFile{Path: r.path(persist), Fixed: r.seconds(persist, 1, 1) == 0, withIPv6: s.Version > V24}
+	s.Leases.written = s.Leases.Path != "" && !s.Leases.Fixed && !s.DuplicateCN // with duplicate-cn, OpenVPN records no names
 }
 
 func (r *reader) warnOfUser() {

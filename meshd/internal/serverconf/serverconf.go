@@ -215,7 +215,7 @@ func (s *Server) WrittenFiles() (paths []string) {
 	if s.Status.Path != "" {
 		paths = append(paths, s.Status.Path)
 	}
-	if s.writesLeases() {
+	if s.Leases.written {
 		paths = append(paths, s.Leases.Path)
 	}
 	return paths

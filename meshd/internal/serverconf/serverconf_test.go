@@ -240,7 +240,7 @@ func TestStatusFileHasThreeVersions(t *testing.T) {
 		"2": "\nCLIENT_LIST,anna,192.0.2.1:5000,10.8.0.2,,",
 		"3": "\nCLIENT_LIST\tanna\t192.0.2.1:5000\t10.8.0.2\t\t",
 	} {
-		err := mustParse(t, dir, "status status.log\nstatus-version "+version).WriteStatus([]openvpn.ClientStatus{anna}, time.Now())
+		err := mustParse(t, dir, "status status.log\nstatus-version "+version).Status.Write([]openvpn.ClientStatus{anna}, time.Now())
 		text, _ := os.ReadFile(filepath.Join(dir, "status.log"))
 		if err != nil || !strings.Contains(string(text), want) || !strings.HasSuffix(string(text), "\nEND\n") {
 			t.Errorf("version %s: error %v, text\n%s", version, err, text)

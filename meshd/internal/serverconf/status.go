@@ -16,32 +16,37 @@ type StatusFile struct {
 	Path     string        // empty without the option
 	Version  int           // the format (status-version), 1 to 3; not the release of OpenVPN
 	Interval time.Duration // 0 means that the file is never written
+
+	// The text also depends on these settings of the server.
+	release   Version
+	transport openvpn.Transport
+	ipv4Only  bool
 }
 
-// WriteStatus writes the status file, if there is one.
-func (s *Server) WriteStatus(clients []openvpn.ClientStatus, now time.Time) error {
-	if s.Status.Path == "" || s.Status.Interval == 0 {
+// Write writes the status file, if there is one.
+func (f StatusFile) Write(clients []openvpn.ClientStatus, now time.Time) error {
+	if f.Path == "" || f.Interval == 0 {
 		return nil
 	}
-	w := &statusWriter{server: s}
-	if s.Status.Version == 1 {
+	w := &statusWriter{file: f}
+	if f.Version == 1 {
 		w.version1(clients, now)
 	} else {
 		w.version2(clients, now)
 	}
 	w.row("END")
-	return overwrite(s.Status.Path, w.text)
+	return overwrite(f.Path, w.text)
 }
 
 // statusWriter builds the text of the status file, as multi_print_status in multi.c does.
 type statusWriter struct {
-	server *Server
-	text   []byte
+	file StatusFile
+	text []byte
 }
 
 func (w *statusWriter) row(fields ...string) {
 	separator := ","
-	if w.server.Status.Version == 3 {
+	if w.file.Version == 3 {
 		separator = "\t"
 	}
 	w.text = append(append(w.text, strings.Join(fields, separator)...), '\n')
@@ -70,7 +75,7 @@ func (w *statusWriter) version1(clients []openvpn.ClientStatus, now time.Time) {
 
 // version2 also writes version 3, which differs only in the separator.
 func (w *statusWriter) version2(clients []openvpn.ClientStatus, now time.Time) {
-	version := w.server.Version
+	version := w.file.release
 	clientRow := func(fields ...string) {
 		if version == V24 { // OpenVPN 2.4 lacks the last column, the cipher
 			fields = fields[:len(fields)-1]
@@ -104,7 +109,7 @@ func unixTime(t time.Time) string { return strconv.FormatInt(t.Unix(), 10) }
 
 // time formats a time as time_string in otime.c does.
 func (w *statusWriter) time(t time.Time) string {
-	if w.server.Version == V24 {
+	if w.file.release == V24 {
 		return t.Local().Format(time.ANSIC)
 	}
 	return t.Local().Format(time.DateTime)
@@ -121,19 +126,18 @@ func lastHeard(c openvpn.ClientStatus) time.Time {
 // realAddress formats the outer address of a client as mroute_addr_print_ex does. Before 2.7, an IPv6 address has no
 // port. From 2.7 on, the address follows the protocol of the server's socket.
 func (w *statusWriter) realAddress(c openvpn.ClientStatus) string {
-	s := w.server
 	peer := netip.AddrPortFrom(c.Peer.Addr().Unmap().WithZone(""), c.Peer.Port())
-	if s.Version < V27 {
+	if w.file.release < V27 {
 		if peer.Addr().Is6() {
 			return peer.Addr().String()
 		}
 		return peer.String()
 	}
 	family := 6
-	if s.IPv4Only {
+	if w.file.ipv4Only {
 		family = 4
 	}
-	if s.Transport == openvpn.UDP {
+	if w.file.transport == openvpn.UDP {
 		return fmt.Sprintf("udp%d:%v", family, peer)
 	}
 	return fmt.Sprintf("tcp%d-server:%v", family, peer)
