@@ -165,14 +165,28 @@ func (s *Server) apply(settings Settings) {
 // RefreshRoutes makes the clients reconnect that lack one of Settings.Routes, and returns their number. A client accepts
 // routes only when it connects.
 func (s *Server) RefreshRoutes() (restarted int) {
-	routes := s.settings.Load().Routes
 	for _, c := range s.clients.all() {
-		if pushed := c.pushed.Load(); pushed != nil && len(c.missingRoutes(routes, *pushed)) > 0 {
+		if s.lacksRoute(c) {
 			c.link.end(errNewSettings)
 			restarted++
 		}
 	}
 	return restarted
+}
+
+// RoutersLackingRoutes returns the ClientStatus.ID of each client that has prefixes behind it, and lacks one of Settings.Routes.
+func (s *Server) RoutersLackingRoutes() (ids []uint64) {
+	for _, c := range s.clients.all() {
+		if a := c.assignment.Load(); a != nil && len(a.config.Prefixes) > 0 && s.lacksRoute(c) {
+			ids = append(ids, c.id)
+		}
+	}
+	return ids
+}
+
+func (s *Server) lacksRoute(c *client) bool {
+	pushed := c.pushed.Load()
+	return pushed != nil && len(c.missingRoutes(s.settings.Load().Routes, *pushed)) > 0
 }
 
 // Leases returns the dynamic addresses of present and past clients, ascending.

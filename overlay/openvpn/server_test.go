@@ -172,6 +172,27 @@ func TestClientsSendOnlyFromTheirAddresses(t *testing.T) {
 	})
 }
 
+func TestRouterLacksALaterRouteUntilItReconnects(t *testing.T) {
+	withServer(t, nil, func(t *testing.T, m *memServer) {
+		settings := Settings{Clients: map[string]ClientConfig{"north": {Prefixes: []netip.Prefix{netip.MustParsePrefix("192.168.20.0/24")}}}}
+		mustUpdate(t, m.Server, settings)
+		m.connect(m.issue("north"))
+		north := firstClient(m.Server).ID
+		m.connect(m.issue("anna"))
+		want := func(when string, ids ...uint64) {
+			if got := m.RoutersLackingRoutes(); !slices.Equal(got, ids) {
+				t.Errorf("%s: got %v, want %v", when, got, ids)
+			}
+		}
+		want("without routes")
+		settings.Routes = []netip.Prefix{netip.MustParsePrefix("192.168.30.0/24")}
+		mustUpdate(t, m.Server, settings)
+		want("with a later route", north)
+		m.connect(m.issue("north"))
+		want("after a new connection")
+	})
+}
+
 func TestServerRefusesClients(t *testing.T) {
 	withServer(t, func(c *ServerConfig) { c.MaxClients = 1 }, func(t *testing.T, m *memServer) {
 		cert := m.issue("anna")

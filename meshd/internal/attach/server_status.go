@@ -59,8 +59,11 @@ func (s *server) status() []Status {
 	}
 	out := []Status{own}
 	absent := maps.Clone(s.applied.Clients) // the configured clients; the loop removes those that are connected here
+	lackingRoutes := s.endpoint.RoutersLackingRoutes()
 	for _, c := range current.Clients {
-		out = append(out, s.clientStatusLocked(base, c))
+		row := s.clientStatusLocked(base, c)
+		row.LacksRoutes = slices.Contains(lackingRoutes, c.ID)
+		out = append(out, row)
 		delete(absent, c.Name)
 	}
 	for _, name := range slices.Sorted(maps.Keys(absent)) {

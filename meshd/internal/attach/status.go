@@ -55,6 +55,8 @@ type Status struct {
 	LockedOut  bool           `json:"lockedOut,omitempty"` // the peer's clock went back, and WireGuard refuses its handshakes
 	// MeshRoutes says that a server pushes the routes of the mesh.
 	MeshRoutes bool `json:"meshRoutes,omitempty"`
+	// LacksRoutes says that a client with prefixes has connected before the mesh got one of its routes.
+	LacksRoutes bool `json:"-"`
 	// InPlace says that a server or the end of a tunnel reads its OpenVPN file in place.
 	InPlace bool `json:"inPlace,omitempty"`
 	// CannotStart says that this gateway lacks the interface or the socket of a tunnel, or refuses a pushed option. LastError has the cause.

@@ -182,7 +182,7 @@ func (g *gateway) warnings() []core.Finding {
 	found = append(found, findings(check.WireGuardKeys, g.admissions.Warnings()...)...)
 	found = append(found, p.laterGrants()...)
 	if len(p.usable.OpenVPN)+len(p.usable.WireGuard) > 0 {
-		found = append(found, uncoveredPrefixes(g.attachments.Status(), g.mesh.KnownPrefixes())...)
+		found = append(found, uncoveredPrefixes(g.attachments.Status(), g.mesh.KnownPrefixes(), sourceAddress)...)
 	}
 	found = append(found, g.dns.Warnings()...)
 	if err := g.lostSets.Load(); err != nil {
