@@ -113,7 +113,7 @@ func TestStandardTermsLeadToTheirPage(t *testing.T) {
 		"docs/policy.md":     {[]string{"access control", "ACL"}, []string{"firewall"}},
 		"docs/trust.md": {
 			[]string{"certificate", "revocation", "revoke", "key rotation", "recovery", "audit log", "offline root CA", "M of N"},
-			[]string{"certificate authority", "root CA", "intermediate CA", "multi-party", "renew", "replicate", "certificate signing request"},
+			[]string{"certificate authority", "root CA", "intermediate CA", "multi-party", "renew", "replicate", "signing request"},
 		},
 		"docs/security.md":               {[]string{"threat model", "audit", "attacker", "post-quantum"}, []string{"unauthenticated host", "denial of service"}},
 		"docs/reference/requirements.md": {[]string{"requirements", "ports", "firewall", "IPv6", "dual-stack"}, nil},
