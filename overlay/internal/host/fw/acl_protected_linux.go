@@ -58,7 +58,7 @@ func (f *Firewall) replaceProtected(d Desired) (err error) {
 		attempts = append(attempts, featureConntrack|featureLabels|featureReject)
 	}
 	for _, missing := range attempts {
-		err = f.protected.table.replace(withEarlyAccept(protectedChains(f.link, d.without(missing), f.foreignNAT)))
+		err = f.protected.table.replace(withFirstRules(f.link, protectedChains(f.link, d.without(missing), f.foreignNAT)))
 		if !errors.Is(kernelError(err), errors.ErrUnsupported) {
 			break
 		}
@@ -107,12 +107,8 @@ func protectedPrefix(link string) string { return TableName(link) + "/acl" }
 
 // newProtectedName returns a name that no earlier process has used, so that the table of such a process can stay in force
 // until this one is complete.
-//
-// The kernel refuses a whole transaction that names a table of another process, and `nft list ruleset` lists this table.
-// The final space lets such a saved ruleset load: nft prints names without quotes, so the file names another table, which
-// nft owns and which ends with nft.
 func newProtectedName(link string) string {
-	return fmt.Sprintf("%s-%08x ", protectedPrefix(link), rand.Uint32())
+	return fmt.Sprintf("%s-%08x", protectedPrefix(link), rand.Uint32())
 }
 
 // savedCopies returns the copies of an owned table that have no owner. A ruleset that was saved as JSON creates such a table,

@@ -29,8 +29,14 @@ func comments(d Desired, chains []chainRules) []string {
 	}
 	var all []string
 	digest := d.digest()
-	for n := range total {
-		all = append(all, comment(digest, n+1, total))
+	for _, ch := range chains {
+		for _, rule := range ch.rules {
+			text := comment(digest, len(all)+1, total)
+			if isAcceptInCopy(rule) {
+				text += acceptInCopyNote
+			}
+			all = append(all, text)
+		}
 	}
 	return all
 }
@@ -71,7 +77,7 @@ func (f *Firewall) chains(d Desired, foreign foreignNAT) []chainRules {
 		// A deny rule is never left out. On a kernel without conntrack, the table then fails to load.
 		all = append(all, aclChains(f.link, d, *nftables.ChainPriorityMangle, true)...)
 	}
-	return withEarlyAccept(append(all, expiryChains(f.link, d.Expiries, *nftables.ChainPriorityRaw)...))
+	return withFirstRules(f.link, append(all, expiryChains(f.link, d.Expiries, *nftables.ChainPriorityRaw)...))
 }
 
 // baseChain returns a base chain of type filter with the policy accept.

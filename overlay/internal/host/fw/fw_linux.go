@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"github.com/google/nftables"
-	"github.com/google/nftables/userdata"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/support/fdset"
 )
@@ -34,7 +33,6 @@ type Firewall struct {
 	closed       bool          // Close or Detach was called
 	desired      *Desired      // the argument of the last Apply; nil before the first Apply
 	ruleComments []string      // the comments of the rules that we have installed or adopted; nil before that
-	handle       uint64        // the kernel's number for the table with those rules
 	wanted       wantedTable
 	backoff      backoff
 	installed    uint64     // how often the table was installed; see Generation
@@ -184,10 +182,7 @@ func (f *Firewall) applyMain(d Desired, have kernelState) error {
 		f.wanted.comments = comments(d, f.chains(d, have.foreignNAT))
 	}
 	want := f.wanted.comments
-	// A saved ruleset has the same comments, but nft does not restore every rule as it was.
-	isLoadedCopy := f.ruleComments != nil && have.handle != f.handle
-	if have.exists && slices.Equal(have.comments, want) && !isLoadedCopy {
-		f.handle = have.handle
+	if have.exists && slices.Equal(have.comments, want) {
 		if f.ruleComments == nil { // this process adopts the table of the previous process
 			f.hits = newHitCounters(d)
 			f.notInternet = d.notInternet()
@@ -197,7 +192,7 @@ func (f *Firewall) applyMain(d Desired, have kernelState) error {
 	}
 	// If another process has changed the table, the repair may have to wait, so that the two processes do not keep
 	// overwriting each other.
-	changedByOthers := isLoadedCopy || f.ruleComments != nil && !slices.Equal(have.comments, f.ruleComments)
+	changedByOthers := f.ruleComments != nil && !slices.Equal(have.comments, f.ruleComments)
 	if changedByOthers {
 		wait := f.backoff.lost(time.Now())
 		// If the owned table has failed, the main table has the only copy of the ACL, and is restored at once.
@@ -208,11 +203,7 @@ func (f *Firewall) applyMain(d Desired, have kernelState) error {
 	// The new table counts from zero, so the counters of the old table are read a last time.
 	f.readRejected()
 	_ = f.countHits() // without the old table there is nothing to count
-	if err := f.install(d, have.foreignNAT); err != nil {
-		return err
-	}
-	f.handle = f.tableHandle(f.table)
-	return nil
+	return f.install(d, have.foreignNAT)
 }
 
 // replaceTable replaces the table in one transaction. comments has one comment for each rule of the chains, in order.
@@ -232,10 +223,7 @@ func (f *Firewall) replaceTable(chains []chainRules, comments []string) error {
 	n := 0
 	for _, ch := range chains {
 		for _, exprs := range ch.rules {
-			c.AddRule(&nftables.Rule{
-				Table: t, Chain: ch.chain, Exprs: exprs,
-				UserData: userdata.AppendString(nil, userdata.TypeComment, comments[n]),
-			})
+			c.AddRule(&nftables.Rule{Table: t, Chain: ch.chain, Exprs: exprs, UserData: encodeComment(comments[n])})
 			n++
 		}
 	}
@@ -320,7 +308,6 @@ func (f *Firewall) deleteTable() error {
 // kernelState describes the ruleset of the kernel.
 type kernelState struct {
 	exists      bool              // the main table exists
-	handle      uint64            // the kernel's number for the main table
 	killSwitch  bool              // the table of the kill switch exists
 	comments    []string          // the comments of the rules in the main table, in order
 	chains      []*nftables.Chain // the chains of the main table
@@ -366,7 +353,6 @@ func (f *Firewall) readStateOnce() (kernelState, error) {
 			have.chains = append(have.chains, chain)
 		}
 	}
-	have.handle = f.tableHandle(f.table)
 	have.comments, err = f.ownComments()
 	return have, err
 }

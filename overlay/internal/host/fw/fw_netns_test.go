@@ -200,7 +200,7 @@ func TestApplyReplacesTheTableOnlyIfItDiffers(t *testing.T) {
 	const handles = "nft -a list table inet planetmesh-pm0"
 	first := sh(t, handles)
 	t.Log(first)
-	if strings.Contains(first, "planetmesh-pm1") || strings.Count(first, "planetmesh ") != 24 {
+	if strings.Contains(first, "planetmesh-pm1") || strings.Count(first, "planetmesh ") != 25 {
 		t.Errorf("rules without our comment:\n%s", first)
 	}
 	mustApply(t, f, d)

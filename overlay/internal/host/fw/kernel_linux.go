@@ -7,7 +7,6 @@ import (
 	"io/fs"
 
 	"github.com/google/nftables"
-	"github.com/google/nftables/userdata"
 	"github.com/mdlayher/netlink"
 	"github.com/mdlayher/netlink/nltest"
 	"golang.org/x/sys/unix"
@@ -152,7 +151,7 @@ func (k kernel) comments(table string) ([]string, error) {
 			case unix.NFTA_RULE_TABLE:
 				ruleTable = d.String()
 			case unix.NFTA_RULE_USERDATA:
-				comment, _ = userdata.GetString(d.Bytes(), userdata.TypeComment)
+				comment = decodeComment(d.Bytes())
 			}
 		}
 		if err := d.Err(); err != nil {
@@ -163,22 +162,6 @@ func (k kernel) comments(table string) ([]string, error) {
 		}
 	}
 	return all, nil
-}
-
-// tableHandle returns the number of a table of family inet, or 0 if it cannot be read. Each new table gets a new number.
-func (k kernel) tableHandle(table string) uint64 {
-	const handleAttribute = 4 // NFTA_TABLE_HANDLE
-	replies, _ := k.request(unix.NFT_MSG_GETTABLE, 0, nftables.TableFamilyINet,
-		netlink.Attribute{Type: unix.NFTA_TABLE_NAME, Data: append([]byte(table), 0)})
-	for _, m := range replies {
-		attributes, _ := netlink.UnmarshalAttributes(m.Data[min(len(m.Data), nfgenmsgLen):])
-		for _, a := range attributes {
-			if a.Type == handleAttribute && len(a.Data) == 8 {
-				return binary.BigEndian.Uint64(a.Data)
-			}
-		}
-	}
-	return 0
 }
 
 // nfgenmsgLen is the size of struct nfgenmsg (nfnetlink.h), which is before the

@@ -42,7 +42,7 @@ func (k kernel) setKillSwitch(link string, s KillSwitch) error {
 		return err
 	}
 	for _, withICMP := range []bool{true, false} { // the kernel may lack nft_reject_inet
-		chains := s.chains(link, *nftables.ChainPriorityMangle, withICMP)
+		chains := withFirstRules(link, s.chains(link, *nftables.ChainPriorityMangle, withICMP))
 		want := comments(Desired{KillSwitch: s}, chains)
 		if slices.Equal(have, want) {
 			return nil

@@ -39,7 +39,7 @@ func (f *Firewall) setEgress(d Desired) error {
 	}
 	d.hasFlowtable = have.foreignNAT.hasFlowtable
 	for _, missing := range []features{f.missing, featureConntrack} {
-		chains := egressChains(f.link, d.without(missing), afterAll-1)
+		chains := withFirstRules(f.link, egressChains(f.link, d.without(missing), afterAll-1))
 		if err = f.replaceTable(chains, comments(d, chains)); !errors.Is(err, errors.ErrUnsupported) {
 			break
 		}

@@ -30,7 +30,7 @@ func (k kernel) openOwned(family nftables.TableFamily, name string) (*ownedTable
 	if err != nil {
 		return nil, err
 	}
-	t := &ownedTable{conn: conn, family: family, name: name}
+	t := &ownedTable{conn: conn, family: family, name: ownedName(name)}
 	if err := errors.Join(growBuffers(conn), t.commit(t.createMessage())); err != nil {
 		return nil, errors.Join(err, conn.Close())
 	}

@@ -48,56 +48,107 @@ func withAllFeatures(t *testing.T) Desired {
 	}
 }
 
+// The arguments with which nft loads the files of saveRuleset.
+var savedRulesets = []string{"-f saved.nft", "-j -f saved.json"}
+
+// saveRuleset saves the ruleset, together with a table of the administrator, in a new working directory.
+func saveRuleset(t *testing.T) {
+	t.Helper()
+	t.Chdir(t.TempDir())
+	sh(t, "nft add table inet own; nft list ruleset >saved.nft; nft -j list ruleset >saved.json")
+	if !json.Valid([]byte(sh(t, "cat saved.json"))) {
+		t.Error("the JSON is cut off")
+	}
+}
+
+func loadRuleset(t *testing.T, when, arguments string) {
+	t.Helper()
+	if out, err := exec.Command("sh", "-ec", "nft flush ruleset; nft "+arguments+"; nft list table inet own").CombinedOutput(); err != nil {
+		t.Errorf("%s, nft %s: %v\n%.2000s", when, arguments, err, out)
+	}
+}
+
 func TestSavedRulesetLoadsAndLeavesNoOldRules(t *testing.T) {
 	if !isolated(t) {
 		return
 	}
-	t.Chdir(t.TempDir())
 	d := withAllFeatures(t)
 	f := mustOpen(t, "pm0")
 	mustApply(t, f, d)
-	sh(t, "nft add table inet own; nft list ruleset >saved.nft; nft -j list ruleset >running.json")
-	load := func(when, arguments string) {
+	saveRuleset(t)
+	loadAndRepair := func(when string, files ...string) {
 		t.Helper()
-		if out, err := exec.Command("sh", "-ec", "nft flush ruleset; nft "+arguments+"; nft list table inet own").CombinedOutput(); err != nil {
-			t.Errorf("%s, nft %s: %v\n%.2000s", when, arguments, err, out)
+		for _, arguments := range files {
+			loadRuleset(t, when, arguments)
+			before := f.Generation()
+			err := f.Repair()
+			tables := sh(t, "nft list tables")
+			if err != nil || f.Generation() == before || strings.Count(tables, protectedPrefix("pm0")) != 1 {
+				t.Errorf("%s, after nft %s: %v, %d installations, and the tables are:\n%s", when, arguments, err, f.Generation()-before, tables)
+			}
 		}
 	}
-	isRepaired := func(after string) {
-		t.Helper()
-		err := f.Repair()
-		if tables := sh(t, "nft list tables"); err != nil || strings.Count(tables, protectedPrefix("pm0")) != 1 {
-			t.Errorf("after %s: %v, and the tables are:\n%s", after, err, tables)
-		}
-	}
-	load("while the process runs", "-f saved.nft")
-	isRepaired("the text")
-
+	loadAndRepair("while the process runs", "-f saved.nft")
+	// JSON has the exact name of the owned table, so the kernel refuses the file for now, and changes nothing.
+	sh(t, "if nft -j -f saved.json; then exit 1; fi; nft list table inet own")
 	if err := f.CloseForRestart(); err != nil {
 		t.Fatal(err)
 	}
-	sh(t, "nft -j list ruleset >stopped.json")
-	files := []string{"-f saved.nft", "-j -f stopped.json"}
-	// Debian 12's nft cuts off its JSON at a table that has a flag, whoever has created that table.
-	if json.Valid([]byte(sh(t, "cat running.json"))) {
-		files = append(files, "-j -f running.json")
+	for _, arguments := range savedRulesets {
+		loadRuleset(t, "between two runs", arguments)
 	}
-	for _, arguments := range files {
-		load("between two runs", arguments)
+	f, err := Open(Config{Link: "pm0", Keep: true})
+	if err != nil {
+		t.Fatal(err)
 	}
-	f = mustOpen(t, "pm0")
-	mustApply(t, f, d)
-	for _, arguments := range files {
-		load("while the next process runs", arguments)
-		isRepaired(arguments)
+	if mustApply(t, f, d); f.Generation() == 0 {
+		t.Error("the next process has adopted a saved copy")
 	}
-
-	// An nft that ignores the flags in JSON leaves a copy without an owner.
-	const addCopy = `nft -j '{"nftables": [{"table": {"family": "inet", "name": "planetmesh-pm0/acl-00000000 "}}]}'`
-	sh(t, addCopy)
-	isRepaired("a copy without an owner")
-	sh(t, addCopy)
+	loadAndRepair("while the next process runs", savedRulesets...)
+	loadRuleset(t, "before the cleanup", "-j -f saved.json") // an nft that ignores the flags leaves a copy without an owner
 	if err := f.Close(); err != nil || strings.Contains(sh(t, "nft list tables"), protectedPrefix("pm0")) {
 		t.Errorf("Close = %v, and left %s", err, sh(t, "nft list tables"))
+	}
+}
+
+// The gateway has the overlay interface pm9 here, so the interface pm0 of the world is an uplink.
+func TestSavedCopyOfTheProtectionDropsNothing(t *testing.T) {
+	if !isolated(t) {
+		return
+	}
+	lan, far := newWorld(t)
+	from := mustDialUDP(t, lan, "192.168.10.2:5000", "192.168.20.2:5000")
+	to := mustDialUDP(t, far, "192.168.20.2:5000", "192.168.10.2:5000")
+	remote := []netip.Prefix{netip.MustParsePrefix("192.168.20.0/24")}
+	egress := Egress{Uplinks: []string{"pm0"}, Mesh: remote}
+	killSwitch := KillSwitch{Senders: []hostnet.Sender{{From: netip.MustParsePrefix("192.168.10.0/24")}}, Mesh: remote, Uplinks: egress.Uplinks}
+	var running *Firewall
+	for name, install := range map[string]func() error{
+		"the kill switch":                 func() error { return SetKillSwitch("pm9", killSwitch) },
+		"the main table between two runs": func() error { return SetEgress("pm9", egress) },
+		"the tables of a run": func() (err error) {
+			if running, err = Open(Config{Link: "pm9", Keep: true}); err != nil {
+				return err
+			}
+			return running.Apply(Desired{Egress: egress, KillSwitch: killSwitch})
+		},
+	} {
+		for _, arguments := range savedRulesets {
+			sh(t, "nft flush ruleset")
+			for _, when := range []string{"at first", "in place of a saved copy"} {
+				if err := install(); err != nil || passes(from, to, 200*time.Millisecond) {
+					t.Fatalf("%s: nothing is dropped %s: %v", name, when, err)
+				}
+				saveRuleset(t)
+				if running != nil {
+					_ = running.Detach() // the owned table ends, or else the last check fails
+				}
+				loadRuleset(t, name, arguments)
+				// The first write may only report the ICMP error of the kill switch.
+				if !passes(from, to, 200*time.Millisecond) && !passes(from, to, 10*time.Second) {
+					t.Errorf("nft %s has brought %s back", arguments, name)
+				}
+			}
+		}
 	}
 }

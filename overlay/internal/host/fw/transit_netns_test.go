@@ -43,9 +43,9 @@ func TestRulesThatAPacketMeets(t *testing.T) {
 		{"past the mesh", "pm9", plain, client, server, 2},
 		{"into the mesh", "pm0", plain, client, server, 4},
 		{"out of the mesh", "pm0", plain, server, client, 4},
-		{"past the mesh, at a pair with an ACL", "pm9", pairWithACL, client, server, 15},
-		{"into the mesh, at a pair with an ACL", "pm0", pairWithACL, client, server, 28},
-		{"out of the mesh, at a pair with an ACL", "pm0", pairWithACL, server, client, 33},
+		{"past the mesh, at a pair with an ACL", "pm9", pairWithACL, client, server, 16},
+		{"into the mesh, at a pair with an ACL", "pm0", pairWithACL, client, server, 29},
+		{"out of the mesh, at a pair with an ACL", "pm0", pairWithACL, server, client, 34},
 	} {
 		if got := rulesMet(t, tt.link, tt.desired, tt.from, tt.to); got != tt.want {
 			t.Errorf("%s: a datagram meets %d rules of the main table, want %d", tt.name, got, tt.want)

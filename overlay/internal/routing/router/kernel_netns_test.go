@@ -176,6 +176,8 @@ func TestRuleForUplinksLastsAsLongAsTheUnreachableRoutes(t *testing.T) {
 				must(exec.Command("sh", "-ec", "(echo flush ruleset; nft list ruleset) >"+cfg.Dir+"/saved; nft flush ruleset").Run())
 				check("after a flush", 5000, false)
 				must(exec.Command("nft", "-f", cfg.Dir+"/saved").Run())
+				check("after a saved ruleset is loaded", 5000, false)
+				must(h.Apply(t.Context(), want)) // the saved copy is inactive, so Host.Run would replace it now
 				must(end(h))
 				check("between two runs", 5000, false)
 
