@@ -4,6 +4,7 @@ package meshlab_test
 
 import (
 	"crypto/rand"
+	"errors"
 	"fmt"
 	"net"
 	"net/netip"
@@ -194,6 +195,44 @@ func TestExitCarriesOnlyTheInternetAndFailsClosed(t *testing.T) {
 	mustRun(t, lab, "lima", meshd, "cleanup", "--state", lab.StateDir("lima"))
 	mustRun(t, lab, "lima", meshd, "killswitch", "--state", lab.StateDir("lima"))
 	mustBeSeenAs(t, lab, "pc", web4, "203.0.113.2")
+}
+
+func TestNothingOfTheKillSwitchStaysWithoutExitNode(t *testing.T) {
+	t.Parallel()
+	lab, ctx := newExitLab(t), testwait.Context(t)
+	sh := func(script string) string { return mustRun(t, lab, "lima", "sh", "-ec", script) }
+	mustBeGone := func(when string) {
+		t.Helper()
+		mustBeSeenAs(t, lab, "pc", web4, "203.0.113.2")
+		testwait.Until(t, func() error {
+			left := sh(`{ nft list tables; ip rule; ip -6 rule; ip route show table all; } | grep -aE 'pm0/exit|^109:|table 18869' || true`)
+			if left != "" {
+				return fmt.Errorf("%s, the host has:\n%s", when, left)
+			}
+			return nil
+		})
+	}
+	mustEnrol(t, lab, "lima", "lima", "192.168.2.0/24", "exitNode: zurich")
+	mustBeSeenAs(t, lab, "pc", "192.168.1.5", "192.168.2.5")
+	sh("(echo flush ruleset; nft list ruleset) >saved.nft; grep -aq pm0/exit saved.nft")
+	if err := errors.Join(lab.Stop(ctx, "lima"), lab.Run(ctx, "lima", "--config", mustWrite(t, lab, "lima", "meshd.yaml", ""))); err != nil {
+		t.Fatal(err)
+	}
+	mustBeGone("after a restart")
+	sh("nft -f saved.nft")
+	mustBeGone("after a reload of the saved ruleset")
+	if err := lab.Stop(ctx, "lima"); err != nil {
+		t.Fatal(err)
+	}
+	sh("nft -f saved.nft")
+	mustRun(t, lab, "lima", meshd, "killswitch", "--state", lab.StateDir("lima"))
+	mustBeGone("at a boot with the saved ruleset")
+
+	mustRun(t, lab, "lima", meshd, "cleanup", "--state", lab.StateDir("lima"))
+	sh("nft -f saved.nft")
+	mustRun(t, lab, "isp", "ip", "address", "add", "192.168.1.77", "dev", "lo")
+	mustBeSeenAs(t, lab, "pc", web4, "203.0.113.2")
+	mustPrint(t, lab, "pc", " 0% packet loss", "ping -c1 -W1 192.168.1.77")
 }
 
 func TestExitFollowsTheRoutesAndPortForwardsOfBothHosts(t *testing.T) {

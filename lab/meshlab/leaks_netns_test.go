@@ -73,11 +73,6 @@ func TestPacketsForOtherSitesNeverGoToTheProvider(t *testing.T) {
 	mustRun(t, lab, "gw10", meshd, "killswitch", "--state", lab.StateDir("gw10"))
 	mustRoute(t, lab, "gw10", node, "nowhere", "at boot")
 
-	// Release 0.6.0 has left no such files after a stop.
-	mustRun(t, lab, "gw10", "sh", "-ec", "nft flush ruleset; ip route flush proto 109; rm "+lab.StateDir("gw10")+"/hostnet.*")
-	mustRun(t, lab, "gw10", meshd, "killswitch", "--state", lab.StateDir("gw10"))
-	mustRoute(t, lab, "gw10", node, "nowhere", "at the first boot after an upgrade")
-
 	run()
 	if err := lab.Process("gw10").Signal(syscall.SIGUSR2); err != nil {
 		t.Fatal(err)
@@ -90,6 +85,69 @@ func TestPacketsForOtherSitesNeverGoToTheProvider(t *testing.T) {
 	mustRoute(t, lab, "gw10", node, "eth0", "after meshd cleanup")
 	mustRun(t, lab, "gw10", meshd, "killswitch", "--state", lab.StateDir("gw10"))
 	mustRoute(t, lab, "gw10", node, "eth0", "at a boot after meshd cleanup")
+}
+
+// Without systemd, nothing keeps the owned table of a crashed gateway, so a flush leaves only routes and routing rules.
+func TestRoutingAloneHoldsAgainstALongerRouteOnTheUplink(t *testing.T) {
+	t.Parallel()
+	lab := newExitLab(t)
+	sh := func(script string) string { return mustRun(t, lab, "lima", "sh", "-ec", script) }
+	const remote6, listed = "fd01::5", "192.168.1.77"
+	mustRun(t, lab, "zurich", meshd, "grants", "add", "gw-zurich", "fd01::/64", "--state", lab.StateDir("zurich"))
+	mustEnrol(t, lab, "lima", "lima", "192.168.2.0/24", "datapath: userspace\nunencrypted: ["+listed+"/32]")
+	mustBeSeenAs(t, lab, "pc", "192.168.1.5", "192.168.2.5")
+	mustPrint(t, lab, "lima", "fd01::/64", "ip -6 route show type unreachable")
+	mustPrint(t, lab, "lima", "fd01::/64", "cat "+lab.StateDir("lima")+"/hostnet.protection")
+	if err := lab.Kill("lima"); err != nil {
+		t.Fatal(err)
+	}
+	sh(`ip route add 192.168.1.0/25 via ` + ispOnLink + `; ip route add fd01::/65 via 2001:db8::100
+		ip link add line0 up type veth peer line1; ip link set line1 up; ip route add 192.168.1.64/29 dev line0 proto ospf`)
+	mustHold := func(when string) {
+		t.Helper()
+		sh("nft flush ruleset")
+		for addr, want := range map[string]string{
+			"192.168.1.5": "nowhere", "192.168.1.5 from 192.168.2.5 iif lan0": "nowhere",
+			remote6: "nowhere", remote6 + " from fd02::5 iif lan0": "nowhere",
+			"192.168.1.65": "line0", listed: "wan0", web4: "wan0", web6: "wan0",
+		} {
+			mustRoute(t, lab, "lima", addr, want, when)
+		}
+	}
+	mustHold("after a crash and a flush")
+	sh("for f in -4 -6; do ip $f route flush table all proto 109; ip $f rule flush protocol 109; done; ip link set wan0 group default")
+	mustRun(t, lab, "lima", meshd, "killswitch", "--state", lab.StateDir("lima"))
+	mustHold("after a boot and a flush")
+	mustRun(t, lab, "lima", meshd, "cleanup", "--state", lab.StateDir("lima"))
+	mustRoute(t, lab, "lima", "192.168.1.5", "wan0", "after meshd cleanup")
+}
+
+func TestCleanupNeedsNoState(t *testing.T) {
+	t.Parallel()
+	for name, removal := range map[string]string{"no directory": `rm -r "$0"`, "an empty directory": `rm -r "$0"/*`} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			lab := newExitLab(t)
+			lima, state := lab.World().Host("lima"), lab.StateDir("lima")
+			before, err := lima.Snapshot(t.Context())
+			if err != nil {
+				t.Fatal(err)
+			}
+			mustEnrol(t, lab, "lima", "lima", "192.168.2.0/24", "exitNode: zurich")
+			mustBeSeenAs(t, lab, "pc", "192.168.1.5", "192.168.2.5")
+			mustPrint(t, lab, "lima", "belongs to another process", meshd+" cleanup --state missing")
+			if err := lab.Stop(testwait.Context(t), "lima"); err != nil {
+				t.Fatal(err)
+			}
+			mustRun(t, lab, "lima", "sh", "-ec", removal, state)
+			mustRun(t, lab, "lima", meshd, "cleanup", "--state", state)
+			after, err := lima.Snapshot(t.Context())
+			if diff := netlab.DiffSnapshots(before, after); err != nil || diff != nil {
+				t.Errorf("cleanup has left %q: %v", diff, err)
+			}
+			mustRun(t, lab, "lima", "test", "!", "-e", "missing")
+		})
+	}
 }
 
 // Containers on gw20 have a part of what site 30 announces. The rest is reached.

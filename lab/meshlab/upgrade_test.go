@@ -128,6 +128,33 @@ func TestUpgradeOfAGatewayWithOldDefaultsIsNotSilent(t *testing.T) {
 	}
 }
 
+// The check fails, so the package leaves the previous release running until the host boots.
+func TestUpgradeProtectsTheFirstBoot(t *testing.T) {
+	lab := newLab(t, lanTopology(
+		lanSite{host: "nas", lan: "192.168.1", gateways: []string{"zurich"}},
+		lanSite{host: "pc", lan: "192.168.2", gateways: []string{"lima"}}))
+	lab.Use(previousRelease(t))
+	mustRun(t, lab, "lima", "ip", "route", "add", "default", "via", "203.0.113.1")
+	mustEnrol(t, lab, "zurich", "zurich", "192.168.1.0/24 192.0.2.0/24", "portMapping: off")
+	mustEnrol(t, lab, "lima", "lima", "192.168.2.0/24", "portMapping: off\naccept: [192.168.1.0/24, 192.0.2.0/24]")
+	mustPrint(t, lab, "pc", " 0% packet loss", "ping -c1 -W1 192.168.1.5")
+	mustPrint(t, lab, "lima", "192.0.2.0/24", "ip route show type unreachable")
+	mustPrint(t, lab, "lima", "invalid.yaml:1", meshd+" check --lenient "+mustWrite(t, lab, "lima", "invalid.yaml", "nonsense: 1"))
+	if err := lab.Stop(testwait.Context(t), "lima"); err != nil {
+		t.Fatal(err)
+	}
+	mustRoute(t, lab, "lima", "192.168.1.5", "wan0", "after the stop of the previous release")
+
+	mustRun(t, lab, "lima", meshd, "killswitch", "--state", lab.StateDir("lima"))
+	for _, addr := range []string{"192.168.1.5", "192.0.2.5"} {
+		mustRoute(t, lab, "lima", addr, "nowhere", "at the first boot")
+	}
+	// Only the rule for uplinks stops the packets that a routing rule diverts. The LAN and the uplink itself still work.
+	mustRun(t, lab, "lima", "sh", "-ec", `ip route add default via 203.0.113.1 table 101; ip rule add pref 2001 to 192.168.1.0/24 lookup 101
+		if ping -c1 -W1 192.168.1.1; then exit 1; fi; ping -c1 192.168.2.5; ping -c1 203.0.113.1`)
+	mustPrint(t, lab, "lima", "counter packets 1 ", "nft list chain inet planetmesh-pm0 leak")
+}
+
 func newUpgradeLab(t *testing.T, program string) *meshlab.Lab {
 	topology := lanTopology(
 		lanSite{host: "nas", lan: "192.168.1", gateways: []string{"zurich"}},

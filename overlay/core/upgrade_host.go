@@ -25,8 +25,22 @@ func UnlistedDestinations(s Status, attached []string, listed []netip.Prefix) ([
 	if err != nil {
 		return nil, err
 	}
+	g := lastRelease(s, attached)
+	g.DNATTargets = targets
+	return slices.DeleteFunc(g.Unencrypted(facts), func(p netip.Prefix) bool { return cidr.CoveredBy(p, cidr.Normalize(listed)) }), nil
+}
+
+// StoreProtection writes what RestoreProtection needs into the store of a gateway of release 0.6.0 that runs on this host,
+// which does not do so itself. The other arguments are those of UnlistedDestinations.
+func StoreProtection(store *DirStore, s Status, attached []string, listed []netip.Prefix) error {
+	return lastRelease(s, attached).StoreProtection(stateDir(store), listed)
+}
+
+func lastRelease(s Status, attached []string) router.LastRelease {
 	g := router.LastRelease{
-		DNATTargets:   targets,
+		Interface:     s.Self.Interface,
+		Attached:      attached,
+		Port:          s.Self.Port,
 		Remote:        slices.Clone(s.Pools),
 		Announced:     s.Self.Map.Behind(convert(s.Self.Routes, func(r Route) netip.Prefix { return r.Prefix })),
 		Granted:       s.Self.Map.Behind(s.Self.Granted),
@@ -41,5 +55,5 @@ func UnlistedDestinations(s Status, attached []string, listed []netip.Prefix) ([
 	for _, u := range s.Unreachable {
 		g.Remote = append(g.Remote, u.Prefix)
 	}
-	return slices.DeleteFunc(g.Unencrypted(facts), func(p netip.Prefix) bool { return cidr.CoveredBy(p, cidr.Normalize(listed)) }), nil
+	return g
 }

@@ -1,6 +1,7 @@
 package command
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -26,11 +27,7 @@ func checkHostUpgrade(s ctl.Status, c *conf.Config) error {
 		errs = append(errs, errors.New(`"keepHost" now concerns only sysctls, so the ACL, the source filter and the rule for uplinks `+
 			`will apply here; check that they allow the traffic of this site (docs/upgrading.md), and then restart meshd yourself`))
 	}
-	var attached []string
-	for _, a := range s.Attachments {
-		attached = append(attached, a.Interface)
-	}
-	unlisted, err := core.UnlistedDestinations(s.Status, attached, c.Unencrypted)
+	unlisted, err := core.UnlistedDestinations(s.Status, attachedInterfaces(s), c.Unencrypted)
 	if err != nil {
 		errs = append(errs, fmt.Errorf("cannot tell which packets this release would drop: %w", err))
 	}
@@ -40,6 +37,23 @@ func checkHostUpgrade(s ctl.Status, c *conf.Config) error {
 			joinPrefixes(unlisted), joinPrefixes(append(unlisted, c.Unencrypted...))))
 	}
 	return errors.Join(errs...)
+}
+
+// protectNextBoot stores the protection of a running gateway of release 0.6.0, whose state directory is dir. The host may
+// boot before this release has run, especially if the check fails. c is the next configuration, or nil if it has errors.
+func protectNextBoot(dir string, s ctl.Status, c *conf.Config) error {
+	if s.Self.Interface == "" {
+		return nil
+	}
+	unencrypted := cmp.Or(c, conf.Default()).Unencrypted
+	return core.StoreProtection(core.OpenDir(dir), s.Status, attachedInterfaces(s), unencrypted)
+}
+
+func attachedInterfaces(s ctl.Status) (names []string) {
+	for _, a := range s.Attachments {
+		names = append(names, a.Interface)
+	}
+	return names
 }
 
 // bootWarnings says if a gateway that systemd starts lacks the unit that protects the boot.

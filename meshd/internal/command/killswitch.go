@@ -23,14 +23,9 @@ before the network is up. It changes nothing while the gateway runs. Only meshd 
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			// The rules are installed even if the configuration is invalid. The gateway does not start then, so the rules
 			// matter all the more. A successful load sets p.dir.
-			c, configErr := p.load()
+			_, configErr := p.load()
 			store := core.OpenDir(cmp.Or(p.dir, p.state, defaultLocations().state))
 			installed, err := core.RestoreProtection(store)
-			if configErr == nil && c.Device == core.DeviceTUN {
-				upgraded, upgradeErr := core.ProtectAfterUpgrade(store, c.Interface, c.Unencrypted)
-				installed = installed || upgraded
-				err = cmp.Or(err, upgradeErr)
-			}
 			switch {
 			case installed && err == nil:
 				fmt.Fprintln(cmd.OutOrStdout(), "the kill switch is in force")

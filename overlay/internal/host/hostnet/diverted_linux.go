@@ -61,8 +61,9 @@ func Diverted(link string, lans []netip.Prefix, marks func() uint32) ([]*Diversi
 }
 
 // isForeign reports whether a rule does anything but look up one of the kernel's tables local, main and default.
+// The rules of UplinkGuard do not count, because they change no route of a running gateway.
 func isForeign(r netlink.Rule) bool {
-	return r.Table != unix.RT_TABLE_LOCAL && r.Table != unix.RT_TABLE_MAIN && r.Table != unix.RT_TABLE_DEFAULT
+	return r.Table != unix.RT_TABLE_LOCAL && r.Table != unix.RT_TABLE_MAIN && r.Table != unix.RT_TABLE_DEFAULT && !isUplinkGuard(r)
 }
 
 // routeProbe asks the kernel for route lookups on behalf of different senders, as `ip route get` does.

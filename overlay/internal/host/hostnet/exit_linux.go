@@ -72,14 +72,15 @@ func (h *Host) SetExit(ctx context.Context, e Exit) error {
 	return nil
 }
 
-// RestoreExit is SetExit for a gateway that does not run. Unlike Open, it leaves the journal of the last run alone.
-func RestoreExit(link string, e Exit, log *slog.Logger) error {
+// RestorePolicyRouting is SetExit and SetUplinkGuard for a gateway that does not run. Unlike Open, it leaves the journal of
+// the last run alone.
+func RestorePolicyRouting(link string, e Exit, g UplinkGuard, log *slog.Logger) error {
 	h, err := newHost(Config{Link: link, Logger: log}, sysctls{})
 	if err != nil {
 		return err
 	}
 	defer h.closeSockets()
-	return h.SetExit(context.Background(), e)
+	return errors.Join(h.SetExit(context.Background(), e), h.SetUplinkGuard(context.Background(), g))
 }
 
 // setExitRules installs the rules 107 to 110 of one family, as listed above, and the rules for e.Defaults.

@@ -25,8 +25,11 @@ func (*Host) SetBypass(context.Context, Facts, []uint16, []netip.Addr, []netip.P
 	return false, unsupported()
 }
 
-// RestoreExit returns an error that matches errors.ErrUnsupported.
-func RestoreExit(string, Exit, *slog.Logger) error { return unsupported() }
+// RestorePolicyRouting returns an error that matches errors.ErrUnsupported.
+func RestorePolicyRouting(string, Exit, UplinkGuard, *slog.Logger) error { return unsupported() }
+
+// SetUplinkGuard returns an error that matches errors.ErrUnsupported.
+func (*Host) SetUplinkGuard(context.Context, UplinkGuard) error { return unsupported() }
 
 // SetExit returns an error that matches errors.ErrUnsupported.
 func (*Host) SetExit(context.Context, Exit) error { return unsupported() }

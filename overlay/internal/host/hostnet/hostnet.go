@@ -42,7 +42,8 @@
 //
 // A prefix without a route follows the default route, in clear. A [Guard] gives prefixes of the mesh
 // an unreachable route of last resort, for when there is no path to them or the gateway is not
-// running. [Forget] ends connections that took another route before that.
+// running. An [UplinkGuard] also holds against a longer route on an uplink. [Forget] ends
+// connections that took another route before that.
 //
 // # Forwarding
 //

@@ -271,29 +271,22 @@ func (h *history) expire(now time.Time) (unsaved bool) {
 
 // loadHistory reads the history. A damaged file is a warning, because the records restore all current members.
 func (g *Registry) loadHistory() {
-	members, err := StoredHistory(g.self.Store)
-	if err != nil {
+	var members []*Member
+	if err := state.LoadJSON(g.self.Store, fileHistory, &members); err != nil {
+		members = nil
 		g.report.Warn(check.History, fmt.Sprintf("the names and prefixes of former members are lost: %v", err))
 	}
 	h := &g.history
 	h.departed = make(map[memberName]*Member)
 	h.members = make(map[memberName]*Member)
 	h.organisations = make(map[string]bool)
-	for _, m := range members {
-		h.members[m.memberName] = m
-		h.organisations[m.Organisation] = true
-	}
-}
-
-// StoredHistory returns the members that the last run has stored, without the malformed entries.
-func StoredHistory(store meshtypes.Store) (members []*Member, _ error) {
-	if err := state.LoadJSON(store, fileHistory, &members); err != nil {
-		return nil, err
-	}
 	malformed := func(p netip.Prefix) bool { return !p.IsValid() || p != p.Masked() }
-	return slices.DeleteFunc(members, func(m *Member) bool {
-		return m == nil || slices.ContainsFunc(slices.Concat(m.Prefixes, m.Attached), malformed)
-	}), nil
+	for _, m := range members {
+		if m != nil && !slices.ContainsFunc(slices.Concat(m.Prefixes, m.Attached), malformed) {
+			h.members[m.memberName] = m
+			h.organisations[m.Organisation] = true
+		}
+	}
 }
 
 // saveHistory writes the history if it has changed. After an error, the history stays unsaved.

@@ -25,25 +25,29 @@ import (
 // onHost are the facts without the mapping, and meshSides are the mesh sides of the granted mappings.
 func (h *kernel) egressRules(want State, onHost hostnet.Facts, inSite siteRoutes, meshSides []netip.Prefix) fw.Egress {
 	facts := withoutAttached(onHost, want.Site.Attachments)
-	announced := h.mapped(want).Behind(want.Announced)
-	e := fw.Egress{Uplinks: h.uplinksSeen(facts), Ports: h.udpPorts(), Unencrypted: h.cfg.Unencrypted}
-	// Mesh has the destinations that must stay off the uplinks: the prefixes of other sites, the attached prefixes, and the
-	// mesh side of the mapped LANs. Own has the LANs, to which decrypted packets go.
-	e.Mesh = cidr.Normalize(slices.Concat(want.Held(), inSite.unreachable, meshSides))
-	e.Own = cidr.Normalize(announced)
-	granted := h.grantedOnHost(want)
-	e.IntoSite = uplinksIntoSite(facts, granted)
 	for _, r := range slices.Concat(want.LAN, inSite.viaLAN) { // Apply installs these routes after the rules
 		if i, err := facts.OnLink(r.Via); err == nil {
 			facts.LAN = append(slices.Clip(facts.LAN), hostnet.HostRoute{Prefix: r.Prefix, Interface: i.Name})
 		}
 	}
+	e := fw.Egress{Uplinks: h.uplinksSeen(facts), Ports: h.udpPorts(), Unencrypted: h.cfg.Unencrypted}
+	// Mesh has the destinations that must stay off the uplinks: the prefixes of other sites, the attached prefixes, and the
+	// mesh side of the mapped LANs. Own has the LANs, to which decrypted packets go.
+	e.Mesh = cidr.Normalize(slices.Concat(want.Held(), inSite.unreachable, meshSides))
+	e.Own = cidr.Normalize(h.mapped(want).Behind(want.Announced))
+	return withExceptions(e, facts, h.grantedOnHost(want), inSite.unreachable)
+}
+
+// withExceptions completes e, which has its Uplinks, Mesh and Own, with what follows from the routes of the host.
+// attached are the parts of e.Mesh in this site.
+func withExceptions(e fw.Egress, facts hostnet.Facts, granted, attached []netip.Prefix) fw.Egress {
+	e.IntoSite = uplinksIntoSite(facts, granted)
 	e.Inner, e.Bridges = innerLinks(facts, e)
-	e.OnUplink = permittedOnUplinks(facts, e, granted, inSite.unreachable)
+	e.OnUplink = permittedOnUplinks(facts, e, granted, attached)
 	slices.SortFunc(e.OnUplink, func(a, b fw.Subnet) int { return cmp.Or(a.Prefix.Compare(b.Prefix), cmp.Compare(a.Link, b.Link)) })
 	e.Routed = routedPrivate(facts, e, granted)
 	for _, address := range hostAddresses(facts) {
-		if slices.Contains(e.Uplinks, address.Link) && !cidr.CoveredBy(address.Prefix, announced) {
+		if slices.Contains(e.Uplinks, address.Link) && !cidr.CoveredBy(address.Prefix, e.Own) {
 			e.Addresses = append(e.Addresses, address.Prefix)
 		}
 	}

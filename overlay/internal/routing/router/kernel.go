@@ -295,6 +295,7 @@ func (h *kernel) apply(ctx context.Context, want State) error {
 		h.setUnreachable(inMesh, want, inSite.unreachable),
 		h.net.SetExit(ctx, h.exitRouting(want, onHost)),
 		h.net.Apply(ctx, d),
+		h.net.SetUplinkGuard(ctx, uplinkGuard(rules.Egress)), // after the interface is up
 	)
 
 	// Delete the conntrack entries whose route or NAT has changed.

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
+	"github.com/planetmesh/planetmesh/overlay/internal/host/fw"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
 )
@@ -93,9 +94,19 @@ func routable(facts hostnet.Facts, prefixes []netip.Prefix) []netip.Prefix {
 	return slices.DeleteFunc(prefixes, func(p netip.Prefix) bool { return p.Addr().Is6() && !facts.IPv6 })
 }
 
-// remove deletes the unreachable routes, and the policy routing and the kill switch for an exit node.
+// uplinkGuard returns the policy routing that stands in for e.Mesh while the gateway does not run.
+func uplinkGuard(e fw.Egress) hostnet.UplinkGuard {
+	except := slices.Clone(e.Unencrypted)
+	for _, s := range e.OnUplink {
+		except = append(except, s.Prefix)
+	}
+	return hostnet.UplinkGuard{Uplinks: e.Uplinks, Prefixes: e.Mesh, Except: cidr.Intersect(except, e.Mesh)}
+}
+
+// remove deletes the unreachable routes, the policy routing, and the kill switch for an exit node.
 func (l *leakGuard) remove(host *hostnet.Host) error {
-	err := errors.Join(l.guard.Set(nil), host.SetExit(context.Background(), hostnet.Exit{}))
+	ctx := context.Background()
+	err := errors.Join(l.guard.Set(nil), host.SetExit(ctx, hostnet.Exit{}), host.SetUplinkGuard(ctx, hostnet.UplinkGuard{}))
 	l.stale.leaveExit()
 	return errors.Join(err, removeKillSwitch(l.link))
 }

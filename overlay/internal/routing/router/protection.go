@@ -62,33 +62,17 @@ func restoreAs(dir, link string, log *slog.Logger) (stored bool, _ error) {
 	if p.Interface != "" {
 		errs = append(errs, fw.SetEgress(link, p.Egress), hostnet.NewGuard(link, log).Add(p.Unreachable))
 	}
-	if killSwitch.Interface != "" {
-		// The policy routing outlasts a flush of the ruleset.
-		routing := hostnet.Exit{Senders: killSwitch.Senders, Unreachable: site.Global, Except: killSwitch.Except}
-		errs = append(errs, fw.SetKillSwitch(link, killSwitch.KillSwitch), hostnet.RestoreExit(link, routing, log))
+	if killSwitchErr == nil { // without a stored kill switch, this deletes a table that a saved ruleset has brought back
+		errs = append(errs, fw.SetKillSwitch(link, killSwitch.KillSwitch))
 	}
+	// The policy routing outlasts a flush of the ruleset.
+	var exit hostnet.Exit
+	if killSwitch.Interface != "" {
+		exit = hostnet.Exit{Senders: killSwitch.Senders, Unreachable: site.Global, Except: killSwitch.Except}
+	}
+	errs = append(errs, hostnet.RestorePolicyRouting(link, exit, uplinkGuard(p.Egress), log))
 	// Record the interface, so that a start with another interface finds the rules and removes them.
 	return true, errors.Join(append(errs, thisRun(link).save(dir))...)
-}
-
-// HasProtectionFile reports whether a run has stored its unreachable routes. Release 0.6.0 has stored none.
-func HasProtectionFile(dir string) bool {
-	_, err := os.Stat(filepath.Join(dir, protectionFile))
-	return !errors.Is(err, fs.ErrNotExist)
-}
-
-// GuardPrefixes installs unreachable routes for a gateway that does not run. It changes nothing while the interface exists.
-func GuardPrefixes(dir, link string, prefixes []netip.Prefix, log *slog.Logger) error {
-	link = cmp.Or(readLastRun(dir).Interface, link)
-	if _, err := net.InterfaceByName(link); err == nil {
-		return nil
-	}
-	facts, err := hostnet.ReadFacts(link)
-	if err != nil {
-		return err
-	}
-	needed := slices.DeleteFunc(slices.Clone(prefixes), func(p netip.Prefix) bool { return !facts.NeedsGuard(p) })
-	return errors.Join(hostnet.NewGuard(link, log).Add(routable(facts, needed)), thisRun(link).save(dir))
 }
 
 // readProtection reads protectionFile. It returns the zero value if there is no file.

@@ -1,6 +1,8 @@
 package router
 
 import (
+	"errors"
+	"log/slog"
 	"net/netip"
 	"slices"
 
@@ -19,6 +21,32 @@ type LastRelease struct {
 	DNATTargets        []netip.Prefix // where the host's DNAT rules may send a packet from a tunnel
 	AssumesRouter      bool           // the gateway has assumed that its default routes lead into the site
 	UsesExit           bool
+	Interface          string
+	Attached           []string // the interfaces of the attached peers
+	Port               uint16
+}
+
+// StoreProtection stores the protection for the next boot, as a run of this release does. Release 0.6.0 stores only its kill
+// switch, and its unreachable routes in the kernel say which prefixes it protects. unencrypted is the next Config.Unencrypted.
+func (g LastRelease) StoreProtection(dir string, unencrypted []netip.Prefix) error {
+	facts, factsErr := hostnet.ReadFacts(g.Interface)
+	unreachable, guardErr := hostnet.NewGuard(g.Interface, slog.New(slog.DiscardHandler)).Prefixes()
+	if err := errors.Join(factsErr, guardErr); err != nil {
+		return err
+	}
+	facts.Interfaces = slices.DeleteFunc(facts.Interfaces, func(i hostnet.Interface) bool { return slices.Contains(g.Attached, i.Name) })
+	e := fw.Egress{Uplinks: hostnet.Links(facts.AllUplinks()), Ports: []uint16{g.Port}, Unencrypted: unencrypted}
+	e.Own = cidr.Normalize(g.Announced)
+	// A LAN whose link is down has an unreachable route too, but it may be back at the next boot.
+	isLAN := func(p netip.Prefix) bool {
+		hasAddressIn := func(i hostnet.Interface) bool {
+			return !i.Ours && slices.ContainsFunc(i.Addresses, func(a hostnet.Address) bool { return p.Contains(a.Prefix.Addr()) })
+		}
+		return cidr.CoveredBy(p, e.Own) && slices.ContainsFunc(facts.Interfaces, hasAddressIn)
+	}
+	e.Mesh = cidr.Normalize(slices.DeleteFunc(slices.Clone(unreachable), isLAN))
+	e = withExceptions(e, facts, g.Granted, cidr.Intersect(e.Mesh, e.Own))
+	return storeProtection(dir, protection{Interface: g.Interface, Unreachable: unreachable, Egress: e})
 }
 
 // RTPROT_RA and RTPROT_DHCP of rtnetlink.h. Release 0.6.0 has already dropped the packets of such routes.

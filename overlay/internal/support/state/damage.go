@@ -52,7 +52,6 @@ var Roles = map[string]Role{
 	"peers":        Cache,
 	"history":      Cache,
 	"imported":     Cache,
-	fileCleaned:    Cache,
 	"audit":        Cache,
 	"flows":        Cache,
 	"handed-over":  Cache,
