@@ -174,7 +174,8 @@ func TestClientsSendOnlyFromTheirAddresses(t *testing.T) {
 
 func TestRouterLacksALaterRouteUntilItReconnects(t *testing.T) {
 	withServer(t, nil, func(t *testing.T, m *memServer) {
-		settings := Settings{Clients: map[string]ClientConfig{"north": {Prefixes: []netip.Prefix{netip.MustParsePrefix("192.168.20.0/24")}}}}
+		lan := []netip.Prefix{netip.MustParsePrefix("192.168.20.0/24")}
+		settings := Settings{Clients: map[string]ClientConfig{"north": {Prefixes: lan}}}
 		mustUpdate(t, m.Server, settings)
 		m.connect(m.issue("north"))
 		north := firstClient(m.Server).ID

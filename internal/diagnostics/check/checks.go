@@ -781,7 +781,7 @@ var (
 	})
 	RouterRoutes = declare(attachmentSubject, Check{
 		name:   "router-routes",
-		cause:  "The mesh has a prefix outside the [blackhole routes](../openvpn.md#later-sites) of an attached router.",
+		cause:  "An attached router may lack a route or a [blackhole route](../openvpn.md#later-sites) for a prefix of the mesh.",
 		fix:    "Check that the router sends that prefix into its tunnel.",
 		effect: FailsAsWarning,
 	})

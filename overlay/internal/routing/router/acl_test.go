@@ -62,8 +62,8 @@ func TestVerdictOfAConntrackEntryIsPredictedFromItsAddresses(t *testing.T) {
 func TestFlowThroughAHostTunnelIsPredictedByTheRulesForAttachedInterfaces(t *testing.T) {
 	tunnel := site.Attachment{Interface: "vtun2", HostTunnel: &site.HostTunnel{Addresses: prefixes("10.9.0.1/32")}}
 	state := State{
-		Routes: prefixes("10.2.0.0/24", "10.3.0.0/24"), Announced: prefixes("10.1.0.0/24"), Filter: policy.Filter{Within: []policy.Rule{{}}},
-		Site: &site.Model{Attachments: []site.Attachment{tunnel}},
+		Routes: prefixes("10.2.0.0/24", "10.3.0.0/24"), Announced: prefixes("10.1.0.0/24"),
+		Filter: policy.Filter{Within: []policy.Rule{{}}}, Site: &site.Model{Attachments: []site.Attachment{tunnel}},
 	}
 	denies := state.denies(hostnet.Facts{Routes: hostnet.NewRouteTable(hostnet.HostRoute{Prefix: state.Routes[0], Interface: "vtun2"})})
 	from := netip.MustParseAddr("10.1.0.5")
