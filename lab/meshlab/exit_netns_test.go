@@ -215,7 +215,8 @@ func TestNothingOfTheKillSwitchStaysWithoutExitNode(t *testing.T) {
 	mustEnrol(t, lab, "lima", "lima", "192.168.2.0/24", "exitNode: zurich")
 	mustBeSeenAs(t, lab, "pc", "192.168.1.5", "192.168.2.5")
 	sh("(echo flush ruleset; nft list ruleset) >saved.nft; grep -aq pm0/exit saved.nft")
-	if err := errors.Join(lab.Stop(ctx, "lima"), lab.Run(ctx, "lima", "--config", mustWrite(t, lab, "lima", "meshd.yaml", ""))); err != nil {
+	withoutExit := mustWrite(t, lab, "lima", "meshd.yaml", "")
+	if err := errors.Join(lab.Stop(ctx, "lima"), lab.Run(ctx, "lima", "--config", withoutExit)); err != nil {
 		t.Fatal(err)
 	}
 	mustBeGone("after a restart")

@@ -84,7 +84,7 @@ func TestSavedRulesetLoadsAndLeavesNoOldRules(t *testing.T) {
 			err := f.Repair()
 			tables := sh(t, "nft list tables")
 			if err != nil || f.Generation() == before || strings.Count(tables, protectedPrefix("pm0")) != 1 {
-				t.Errorf("%s, after nft %s: %v, %d installations, and the tables are:\n%s", when, arguments, err, f.Generation()-before, tables)
+				t.Errorf("%s, after nft %s: %v, replaced: %v, tables:\n%s", when, arguments, err, f.Generation() != before, tables)
 			}
 		}
 	}
@@ -121,7 +121,8 @@ func TestSavedCopyOfTheProtectionDropsNothing(t *testing.T) {
 	to := mustDialUDP(t, far, "192.168.20.2:5000", "192.168.10.2:5000")
 	remote := []netip.Prefix{netip.MustParsePrefix("192.168.20.0/24")}
 	egress := Egress{Uplinks: []string{"pm0"}, Mesh: remote}
-	killSwitch := KillSwitch{Senders: []hostnet.Sender{{From: netip.MustParsePrefix("192.168.10.0/24")}}, Mesh: remote, Uplinks: egress.Uplinks}
+	senders := []hostnet.Sender{{From: netip.MustParsePrefix("192.168.10.0/24")}}
+	killSwitch := KillSwitch{Senders: senders, Mesh: remote, Uplinks: egress.Uplinks}
 	var running *Firewall
 	for name, install := range map[string]func() error{
 		"the kill switch":                 func() error { return SetKillSwitch("pm9", killSwitch) },
