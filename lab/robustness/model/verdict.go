@@ -151,8 +151,11 @@ func (m *Model) ownGatewayDisagrees(f scenario.Flow, e scenario.Endpoint, r Resu
 // Encrypted reports whether the payload of a flow must stay off the underlay. Packets for a network of another organisation
 // follow the default route if the gateway has never imported that network.
 func (m *Model) Encrypted(f scenario.Flow) bool {
+	if !m.isForMesh(f) { // a site that has not joined has no meshd to ask
+		return false
+	}
 	mayLeave := m.refuser(f) != nil && (f.From.Site.Org() != f.To.Site.Org() || m.revoked(f.To))
-	return m.isForMesh(f) && !mayLeave
+	return !mayLeave
 }
 
 // StaysEncrypted reports whether the payload must stay off the underlay if it had to before the last step.
