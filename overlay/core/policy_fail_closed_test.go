@@ -4,6 +4,7 @@ import (
 	"errors"
 	"io/fs"
 	"net/netip"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -122,6 +123,29 @@ func TestJoinBringsThePolicy(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestMemberJoinsWithTheLargestPolicyAndFetchesIt(t *testing.T) {
+	t.Parallel()
+	const rule = "deny from any to any tcp 23"
+	comment := "# " + strings.Repeat("x", 100) + "\n"
+	text := strings.Repeat(comment, (core.MaxPolicy-1000)/len(comment)) + rule
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t, 1, overlaytest.Options{Link: overlaytest.Link{Delay: 5 * time.Millisecond}})
+		defer w.stop()
+		late := w.oneMore()
+		w.mustPolice(0, text)
+		_, err := w.join(late, w.stores[late], w.mustTicket(core.TicketRequest{Site: "late"}))
+		w.must(err)
+		w.network.Partition([]netip.Addr{underlay(late)})
+		w.meshes[late], err = core.Open(t.Context(), w.config(late))
+		w.must(err)
+		if w.meshes[late].Trust().Policy().Missing == "" {
+			t.Error("the member does not wait for the policy")
+		}
+		w.network.Heal()
+		w.until(time.Minute, "the member has the policy", func() bool { return w.meshes[late].Trust().Policy().Text == text })
+	})
 }
 
 func TestRecoveryKeepsTheNewestPolicy(t *testing.T) {

@@ -20,7 +20,7 @@ import (
 // replyRecords limits the records in a reply. A few are enough to start with, and anti-entropy brings the rest.
 const replyRecords = 4
 
-// replyRoom is how many bytes a reply has for records and signer lists, beside the certificate chain and the policy.
+// replyRoom is how many bytes a reply has for records and signer lists, beside the certificate chain. The policy gets what is left.
 const replyRoom = 52 << 10
 
 // Redeem answers the encrypted request of a machine that joins with a ticket. self is the gateway of this issuer.
@@ -42,6 +42,10 @@ func (i *Issuer) Redeem(sealed []byte, self *state.Identity, policy []byte, now 
 		reply.Policy = policy
 	}
 	answer, err = trust.SealReply(self.Mesh, req, sealed, reply)
+	if err != nil && reply.Policy != nil { // A policy may be longer than a reply. The member then stays closed until it has fetched one.
+		reply.Policy = nil
+		answer, err = trust.SealReply(self.Mesh, req, sealed, reply)
+	}
 	return answer, admitted, err
 }
 
