@@ -14,7 +14,7 @@ import (
 // loss of a file must never admit a revoked member or open the ACL. So each file has a role that says what its loss means.
 type Role string
 
-// The roles. docs/reference/security.md explains them to operators.
+// The roles. docs/reference/requirements.md explains them to operators.
 const (
 	// Essential files are keys and certificates. The gateway does not start if such a file is damaged and the gateway needs it.
 	Essential Role = "essential"
