@@ -3,6 +3,7 @@ package vyos
 import (
 	"errors"
 	"fmt"
+	"net/netip"
 	"slices"
 	"strconv"
 	"strings"
@@ -28,6 +29,23 @@ func (e End) File() (text []byte) {
 	return text
 }
 
+// networks returns the addresses of both ends within the tunnel, by which next hops, neighbours and OSPF networks name it.
+func (e End) networks() (list []netip.Prefix) {
+	for _, o := range e.Options {
+		if o.Name != "ifconfig" && o.Name != "ifconfig-ipv6" {
+			continue
+		}
+		for _, word := range o.Args {
+			if subnet, err := netip.ParsePrefix(word); err == nil {
+				list = append(list, subnet.Masked())
+			} else if addr, err := netip.ParseAddr(word); err == nil {
+				list = append(list, netip.PrefixFrom(addr, addr.BitLen()))
+			}
+		}
+	}
+	return list
+}
+
 // ErrRefusedEnds says that meshd cannot replace an interface of a router. The warnings say why.
 var ErrRefusedEnds = errors.New("an OpenVPN interface of the router is not imported")
 
@@ -50,8 +68,9 @@ func ImportEnds(text string, o ImportOptions) (ends []End, messages *imported.Re
 	refused := false
 	for _, e := range im.translateAll() {
 		if e.isTunnel && !e.Refused {
-			ends = append(ends, e.end())
-			im.listReferences(e.Interface, nil, func(string) string { return "the host of meshd needs these settings" })
+			end := e.end()
+			ends = append(ends, end)
+			im.listReferences(e.Interface, end.networks(), func(string) string { return "the host of meshd needs these settings" })
 		}
 		refused = refused || e.Refused
 	}

@@ -156,3 +156,21 @@ func FuzzImportEnds(f *testing.F) {
 		}
 	})
 }
+
+func TestImportOfAnEndNamesTheLinesWithTheAddressesOfItsTunnel(t *testing.T) {
+	key := "set pki openvpn shared-secret k key " + hexDigits(testKey(t, 1))
+	settings := base()
+	maps.Copy(settings, map[string]string{"local-address fd90::2": "", "remote-address fd90::1": ""})
+	for line, want := range map[string]bool{
+		"protocols static route 192.168.1.0/24 next-hop 10.0.0.1": true,
+		"protocols static route6 fd01::/64 next-hop fd90::1":      true,
+		"protocols ospf area 0 network 10.0.0.0/30":               true,
+		"protocols bgp neighbor 10.0.0.1 remote-as 65001":         true,
+		"protocols static route 0.0.0.0/0 next-hop 198.51.100.1":  false,
+	} {
+		_, messages, err := ImportEnds(text(settings, key, "set "+line), ImportOptions{Version: V14})
+		if got := strings.Contains(fmt.Sprint(messages.Warnings), "names the tunnel's interface or addresses"); err != nil || got != want {
+			t.Errorf("%s: got %v, %v, want a warning: %v", line, messages.Warnings, err, want)
+		}
+	}
+}
