@@ -9,6 +9,7 @@ import (
 	"math/rand/v2"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -91,8 +92,35 @@ func TestRoutersMigrateAndRollBack(t *testing.T) {
 		passed, len(all), sum.alike, sum.tried, sum.leaked, sum.gap.Seconds())
 }
 
+// TestRoutersKeepOSPFWhileZebraIsBusy lets zebra read of the new interfaces and of their addresses at the same time.
+// Before FRR 9.1, one thread reads each kind of message, and zebra drops the address of an interface that it does not know yet.
+func TestRoutersKeepOSPFWhileZebraIsBusy(t *testing.T) {
+	t.Parallel()
+	m := migration{routers: newRouters(t, netlab.IPv4, allInPlace), history: history{ospf: true, sites: allInPlace}}
+	m.startTunnels()
+	m.join(1)
+	for _, step := range []func(int){m.start, m.stop} {
+		m.withPins(1, func(n int) {
+			m.must(m.zebra[n].Signal(syscall.SIGSTOP))
+			defer func() { m.must(m.zebra[n].Signal(syscall.SIGCONT)) }()
+			m.shell(n, "for i in $(seq 200); do echo route add blackhole 198.18.0.1; echo route del blackhole 198.18.0.1; done | ip -batch -")
+			step(n)
+			m.awaitAddresses(n)
+		})
+	}
+}
+
 // startOpenVPN sets the routers up as they are before the migration, and records their flows.
 func (m *migration) startOpenVPN() {
+	m.startTunnels()
+	// Of the six pairs of hosts, each has the open port, half have the closed port, and half have the translated port.
+	m.plain = m.awaitCount(12)
+	m.cutLine(m.line[0], m.line[1], m.recordCut)
+	m.awaitTunnels()
+	m.awaitFlows(m.plain)
+}
+
+func (m *migration) startTunnels() {
 	for _, n := range routerNumbers {
 		for _, peer := range otherRouters(n) {
 			options := staticKeyOptions(n, peer)
@@ -106,11 +134,6 @@ func (m *migration) startOpenVPN() {
 		m.follow(n, "1.", "")
 	}
 	m.awaitTunnels()
-	// Of the six pairs of hosts, each has the open port, half have the closed port, and half have the translated port.
-	m.plain = m.awaitCount(12)
-	m.cutLine(m.line[0], m.line[1], m.recordCut)
-	m.awaitTunnels()
-	m.awaitFlows(m.plain)
 }
 
 func (m *migration) startRouting(n int) {
@@ -120,10 +143,11 @@ func (m *migration) startRouting(n int) {
 		return
 	}
 	m.startFRR(n, "ospfd")
-	m.configure(n, "router ospf", fmt.Sprintf("ospf router-id 0.0.0.%d", n), "interface eth1", "ip ospf area 0", "ip ospf passive")
+	lines := []string{"router ospf", fmt.Sprintf("ospf router-id 0.0.0.%d", n), "interface eth1", "ip ospf area 0", "ip ospf passive"}
 	for _, peer := range otherRouters(n) { // The default of 40 s would only make each failed line last longer.
-		m.configure(n, fmt.Sprintf("interface vtun%d", peer), "ip ospf hello-interval 2", "ip ospf dead-interval 8")
+		lines = append(lines, fmt.Sprintf("interface vtun%d", peer), "ip ospf hello-interval 2", "ip ospf dead-interval 8")
 	}
+	m.configure(n, lines...)
 	m.follow(n, "Return", "ip ospf")
 }
 
@@ -197,25 +221,23 @@ func (m *migration) rollBack() {
 
 // withPins starts or stops meshd at site n, and pins the routes of OSPF if the interfaces go away meanwhile.
 func (m *migration) withPins(n int, step func(n int)) {
-	if m.ospf && m.sites[n] == inPlace {
+	needsPins := m.ospf && m.sites[n] == inPlace
+	if needsPins {
 		m.onEachRouter("Pin", "'ip route")
-		step(n)
+	}
+	step(n)
+	if m.sites[n] == inPlace {
+		m.repeatAddresses(n)
+	}
+	if needsPins {
 		m.unpin()
-	} else {
-		step(n)
 	}
 	m.awaitTunnels()
 }
 
 func (m *migration) unpin() {
-	m.awaitRoutes("vtysh -c 'show ip route ospf' | grep 192.168.{N}.0/24", "vtun{N}")
+	m.awaitOSPF()
 	m.onEachRouter("Pin", "no ip route")
-}
-
-func (m *migration) onEachRouter(heading, text string) {
-	for _, n := range routerNumbers {
-		m.follow(n, heading, text)
-	}
 }
 
 func (m *migration) besideEachRouter(heading, text string) {

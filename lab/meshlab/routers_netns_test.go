@@ -3,6 +3,7 @@
 package meshlab_test
 
 import (
+	"bufio"
 	"context"
 	"errors"
 	"fmt"
@@ -41,6 +42,7 @@ type routers struct {
 	t       *testing.T
 	placed  map[int]placement          // by site
 	openvpn map[string]*netlab.Process // by HOST/INTERFACE
+	zebra   map[int]*netlab.Process    // by site
 	founder int                        // 0 before the mesh exists
 }
 
@@ -89,7 +91,7 @@ func newRouters(t *testing.T, lans netlab.Stack, placed map[int]placement) *rout
 		topology.Host(routerName(n)).Forward = true
 	}
 	lab, err := meshlab.Start(t.Context(), topology, meshd)
-	w := &routers{Lab: lab, t: t, placed: placed, openvpn: make(map[string]*netlab.Process)}
+	w := &routers{Lab: lab, t: t, placed: placed, openvpn: make(map[string]*netlab.Process), zebra: make(map[int]*netlab.Process)}
 	w.must(err)
 	t.Cleanup(func() {
 		if t.Failed() {
@@ -277,6 +279,12 @@ func (w *routers) follow(n int, heading, text string) {
 	w.typeSection(heading, text, append([]int{n}, otherRouters(n)...), "")
 }
 
+func (w *routers) onEachRouter(heading, text string) {
+	for _, n := range routerNumbers {
+		w.follow(n, heading, text)
+	}
+}
+
 // typeSection types the commands of a section that contain a text. sites are the sites that have the parts of 1, 2 and 3.
 // It returns the output of the last command.
 func (w *routers) typeSection(heading, text string, sites []int, input string) (output string) {
@@ -339,6 +347,15 @@ func (w *routers) typeCommand(n int, onGateway bool, command, input string) stri
 // join makes site n a member, and imports its tunnels if meshd is to run in their place.
 func (w *routers) join(n int) {
 	w.t.Helper()
+	w.enrol(n)
+	if w.placed[n] == inPlace {
+		w.follow(n, string(inPlace), "meshd.yaml")
+	}
+}
+
+// enrol makes site n a member.
+func (w *routers) enrol(n int) {
+	w.t.Helper()
 	if w.founder == 0 {
 		w.founder = n
 		w.follow(n, "3.", "init")
@@ -346,9 +363,6 @@ func (w *routers) join(n int) {
 		sites := []int{w.founder, n}
 		ticket := w.typeSection("3.", "ticket", sites, "")
 		w.typeSection("3.", "join", sites, ticket)
-	}
-	if w.placed[n] == inPlace {
-		w.follow(n, string(inPlace), "meshd.yaml")
 	}
 }
 
@@ -371,12 +385,32 @@ func (w *routers) stop(n int) {
 	}
 }
 
-// startFRR starts zebra and further daemons on a router.
+// repeatAddresses follows a start or stop in place at site n, while the routers have static routes through the tunnels.
+func (w *routers) repeatAddresses(n int) {
+	w.t.Helper()
+	w.awaitTunnels()
+	w.follow(n, "Repeat", "")
+}
+
+// awaitAddresses waits until the tunnels that OpenVPN has had on router n have their addresses.
+func (w *routers) awaitAddresses(n int) {
+	for name := range w.openvpn {
+		if device, found := strings.CutPrefix(name, routerName(n)+"/"); found {
+			w.shell(n, "until ip address show dev %s | grep -q 'inet '; do sleep 0.1; done", device)
+		}
+	}
+}
+
+// startFRR starts zebra and further daemons on a router. zebra could miss an address that appears during its start.
 func (w *routers) startFRR(n int, daemons ...string) {
+	w.awaitAddresses(n)
 	w.shell(n, "mount -t tmpfs tmpfs /var/tmp; chmod 755 /run; install -d -o frr -g frr /run/frr")
 	for _, name := range append([]string{"zebra", "staticd"}, daemons...) {
-		_, err := w.World().Host(routerName(n)).Start(context.Background(), "/usr/lib/frr/"+name, "-P", "0", "-f", "/dev/null")
+		p, err := w.World().Host(routerName(n)).Start(context.Background(), "/usr/lib/frr/"+name, "-P", "0", "-f", "/dev/null")
 		w.must(err)
+		if name == "zebra" {
+			w.zebra[n] = p
+		}
 		w.shell(n, "until test -S /run/frr/%s.vty; do sleep 0.1; done", name)
 	}
 }
@@ -387,22 +421,57 @@ func (w *routers) configure(n int, lines ...string) {
 	w.shell(n, "vtysh -c configure -c '%s'", strings.Join(lines, "' -c '"))
 }
 
+// routePause is the pause after a missing route. Each look starts processes, and OSPF needs seconds.
+const routePause = 500 * time.Millisecond
+
 // awaitRoutes waits until each router has a route to each other LAN. The command prints the route to the LAN of a site, and
 // want is a text in that route. In both, {N} stands for the number of that site.
 func (w *routers) awaitRoutes(command, want string) {
+	w.t.Helper()
+	w.awaitEachRoute(want, func(n int, site *strings.Replacer) (string, error) {
+		return w.World().Host(routerName(n)).Run(w.t.Context(), "sh", "-c", site.Replace(command))
+	})
+}
+
+// awaitOSPF waits until each router has learnt each other LAN through the direct tunnel.
+func (w *routers) awaitOSPF() {
+	w.t.Helper()
+	w.awaitEachRoute("vtun{N}", func(n int, site *strings.Replacer) (string, error) {
+		routes, err := w.askZebra(n, "show ip route ospf")
+		_, route, _ := strings.Cut(routes, site.Replace("192.168.{N}.0/24"))
+		route, _, _ = strings.Cut(route, "\n")
+		return route, err
+	})
+}
+
+func (w *routers) awaitEachRoute(want string, look func(n int, site *strings.Replacer) (route string, _ error)) {
 	w.t.Helper()
 	testwait.Until(w.t, func() error {
 		for _, n := range routerNumbers {
 			for _, peer := range otherRouters(n) {
 				site := strings.NewReplacer("{N}", fmt.Sprint(peer))
-				route, err := w.World().Host(routerName(n)).Run(w.t.Context(), "sh", "-c", site.Replace(command))
-				if !strings.Contains(route, site.Replace(want)) {
+				if route, err := look(n, site); !strings.Contains(route, site.Replace(want)) {
+					time.Sleep(routePause)
 					return errors.Join(fmt.Errorf("router %d has %q, want %q", n, route, site.Replace(want)), err)
 				}
 			}
 		}
 		return nil
 	})
+}
+
+// askZebra runs a command as vtysh does, but without the CPU time that each start of vtysh takes.
+func (w *routers) askZebra(n int, command string) (string, error) {
+	conn, err := net.Dial("unix", fmt.Sprintf("/proc/%d/root/run/frr/zebra.vty", w.zebra[n].Pid()))
+	if err != nil {
+		return "", err
+	}
+	defer conn.Close()
+	_ = conn.SetDeadline(time.Now().Add(testwait.Deadline))
+	if _, err := conn.Write([]byte(command + "\x00")); err != nil {
+		return "", err
+	}
+	return bufio.NewReader(conn).ReadString(0)
 }
 
 func (w *routers) awaitTunnels() {
@@ -459,9 +528,23 @@ func TestRoutersKeepOSPFv3AndBGP(t *testing.T) {
 	failLine()
 	for _, n := range []int{1, 3, 2} {
 		w.join(n)
+		w.onEachRouter("Pin", "'ip route")
 		w.start(n)
+		w.repeatAddresses(n)
+		w.onEachRouter("Pin", "no ip route")
 		failLine()
 	}
+}
+
+func TestRoutersKeepARouteForThePrefixOfTheBlackhole(t *testing.T) {
+	t.Parallel()
+	w := newRouters(t, netlab.IPv4, allInPlace)
+	w.startFRR(1)
+	w.configure(1, "ip route 192.168.0.0/16 192.168.1.2")
+	w.follow(1, "1.", "")
+	mustPrint(t, w.Lab, "gw1", "via 192.168.1.2", "ip route get 192.168.9.9")
+	w.configure(1, "no ip route 192.168.0.0/16 192.168.1.2")
+	mustPrint(t, w.Lab, "gw1", "blackhole 192.168.0.0/16", "ip route")
 }
 
 // TestRoutersWithAnEndThatPulls replaces each end of a tunnel in the form of pfSense, whose client has "client" and "ifconfig".
