@@ -91,6 +91,7 @@ func (c *Reconciler) applyOnce(ctx context.Context) error {
 		return errRulesChanged
 	}
 	c.rememberImports(in.Imports, model.Self.Placement)
+	c.trackGrants(in.Announcements, model.Self)
 
 	// Configure the device.
 	c.inside.Store(new(host.Filter))

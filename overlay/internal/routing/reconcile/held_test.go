@@ -88,9 +88,66 @@ func TestPrivatePrefixStaysUnreachableFor31DaysAfterItsImport(t *testing.T) {
 		f.mustHold(t, "after a restart", "[10.2.0.0/16 10.52.0.0/16 10.54.0.0/16]")
 		uni.Renew(func(c *trust.Certificate) { c.Grants = c.Grants[1:] })
 		f.Add(uni.Record())
+		f.mustApply(t)
+		time.Sleep(settleTime) // virtual
 		f.mustHold(t, "after a release", "[10.2.0.0/16 10.54.0.0/16]")
 		time.Sleep(2 * time.Hour) // virtual
 		f.mustHold(t, "after 31 days", "[10.2.0.0/16]")
+	})
+}
+
+// The records of a move arrive in the worst order: the old holder's first, and this gateway's certificate before its route.
+func TestPrefixStaysUnreachableWhileItMoves(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture(t)
+		f.c.cfg.Host = &collidingHost{Host: f.host, deleted: true}
+		moving := netip.MustParsePrefix("10.9.0.0/16")
+		const with, without = "[10.2.0.0/16 10.9.0.0/16]", "[10.2.0.0/16]"
+		gain := func(c *trust.Certificate) {
+			c.Grants = append(slices.Clip(c.Grants), trust.Grant{Prefix: moving, Number: 99})
+		}
+		lose := func(c *trust.Certificate) { c.Grants = c.Grants[:len(c.Grants)-1] }
+		renew := func(change func(*trust.Certificate)) {
+			chain := f.Gateway.Renew(change)
+			if err := f.Self.Adopt(chain.Delegation.Raw(), chain.Certificate.Raw()); err != nil {
+				t.Fatal(err)
+			}
+		}
+		announce := func(routes ...meshtypes.Route) {
+			if err := f.c.cfg.Publisher.SetRoutes(routes); err != nil {
+				t.Fatal(err)
+			}
+		}
+		announce()
+		three := f.CA.Gateway("gw-three", "three", moving.String())
+		f.Add(three.Record())
+		f.mustHold(t, "before the move", with)
+		three.Renew(lose)
+		f.Add(three.Record())
+		f.mustHold(t, "between two other sites", with)
+		time.Sleep(settleTime) // virtual
+		f.mustHold(t, "after a release", without)
+
+		three.Renew(gain)
+		f.Add(three.Record())
+		renew(gain)
+		f.mustHold(t, "with both grants", with)
+		three.Renew(lose)
+		f.Add(three.Record())
+		f.mustHold(t, "before this gateway announces it", with)
+		announce(meshtypes.Route{Prefix: moving})
+		f.mustHold(t, "once this gateway announces it", without)
+		time.Sleep(settleTime) // virtual
+
+		renew(lose)
+		announce()
+		f.mustHold(t, "after the loss of a network of this site", without)
+		renew(gain)
+		f.c.SetAttachedPrefixes([]netip.Prefix{moving})
+		f.mustApply(t)
+		renew(lose)
+		f.c.SetAttachedPrefixes(nil)
+		f.mustHold(t, "after the loss of an attached prefix", with)
 	})
 }
 

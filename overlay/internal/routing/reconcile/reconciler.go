@@ -123,6 +123,8 @@ type Reconciler struct {
 	imported       atomic.Pointer[[]importedPrefix] // nil before the first rememberImports
 	importedOnDisk []importedPrefix                 // the content of fileImported; used by apply only
 
+	grants grantChanges
+
 	// AwaitCertificates reads these fields.
 	attachmentsSet     atomic.Uint64 // counts the calls of SetAttachments
 	attachmentsApplied atomic.Uint64 // the value of attachmentsSet whose rules the host has
