@@ -6,6 +6,7 @@ import (
 	"errors"
 	"net"
 	"reflect"
+	"slices"
 	"strings"
 	"sync"
 )
@@ -101,6 +102,7 @@ func (c *tlsChannel) readTexts(conn *tls.Conn, isFirst bool) error {
 		requests.Go(func() { requestOptions(requesting, conn) })
 	}
 	var texts textReader
+	var pulled pulledOptions
 	buf := make([]byte, maxText)
 	for {
 		n, err := conn.Read(buf)
@@ -114,13 +116,41 @@ func (c *tlsChannel) readTexts(conn *tls.Conn, isFirst bool) error {
 				}
 			case words[0] == pushReply && pulls:
 				stopRequests()
-				inPlace.Pulled(words[1:])
+				if options, complete := pulled.add(words[1:]); complete {
+					inPlace.Pulled(options)
+				}
 			}
 		}
 		if err != nil {
 			return err
 		}
 	}
+}
+
+// maxPulled bounds the options of one reply. OpenVPN has no limit, but its users push hundreds of routes at most.
+const maxPulled = 1 << 14
+
+// pulledOptions joins the texts of one reply. Each text but the last ends with "push-continuation 2"; see pushReplies.
+type pulledOptions []string
+
+// add takes the options of one text, and returns those of the whole reply after its last text. A reply with more than
+// maxPulled options ends early, with "push-continuation 2" as its last option.
+func (p *pulledOptions) add(options []string) (all []string, complete bool) {
+	const more, last = "push-continuation 2", "push-continuation 1"
+	if len(*p) > maxPulled {
+		return nil, false
+	}
+	continues := slices.Contains(options, more)
+	*p = append(*p, slices.DeleteFunc(options, func(o string) bool { return o == more || o == last })...)
+	switch {
+	case len(*p) > maxPulled:
+		return append(slices.Clone(*p), more), true
+	case continues:
+		return nil, false
+	}
+	all = *p
+	*p = nil
+	return all, true
 }
 
 // textReader splits a stream into control texts, each of which ends with a NUL. It skips a text that exceeds maxText.

@@ -1,14 +1,17 @@
 package attach
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"net/netip"
 	"slices"
 	"sync"
 	"time"
 
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
+	"github.com/planetmesh/planetmesh/meshd/internal/serverconf"
 	"github.com/planetmesh/planetmesh/overlay/core"
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
@@ -26,17 +29,16 @@ type router struct {
 	stop context.CancelFunc
 	done chan struct{} // closed when run has ended
 
-	mu              sync.Mutex         // guards all below
-	endpoint        *openvpn.Endpoint  // nil while no endpoint can be opened
-	filter          *filter            // the source filter of endpoint; a tunnel in place does not use it
-	device          string             // the name of the interface
-	pulled          []core.TunnelRoute // the routes that the peer of a tunnel in place has pushed
-	refused         []string           // the pushed options that fail the tunnel, because packets would take another way than with OpenVPN
-	skipped         []string           // the other options that the peer has pushed
-	wasUp           bool               // the router has been up at some time
-	since           time.Time          // when the endpoint was lost
-	lost            error              // why there is no endpoint; nil while there is an endpoint
-	earlierCounters Counters           // the totals of the previous endpoints
+	mu              sync.Mutex        // guards all below
+	endpoint        *openvpn.Endpoint // nil while no endpoint can be opened
+	filter          *filter           // the source filter of endpoint; a tunnel in place does not use it
+	device          string            // the name of the interface
+	pulled          serverconf.Pulled // what the peer of a tunnel in place has pushed; a refused option fails the tunnel
+	remote          netip.Addr        // the last known outer address of that peer
+	wasUp           bool              // the router has been up at some time
+	since           time.Time         // when the endpoint was lost
+	lost            error             // why there is no endpoint; nil while there is an endpoint
+	earlierCounters Counters          // the totals of the previous endpoints
 }
 
 // openRouter starts the link to a router. ctx limits only the first attempt to open the endpoint. With retry,
@@ -94,9 +96,9 @@ func (r *router) open(ctx context.Context) error {
 // takePulled records the options that the peer has pushed. A refused option leaves the endpoint and its routes in place,
 // so that no further traffic follows the default route, and the next session can bring other options.
 func (r *router) takePulled(options []string) {
-	routes, refused, skipped := r.conf.End.File.PulledRoutes(options)
+	pulled := r.conf.End.File.Pull(options)
 	r.mu.Lock()
-	r.pulled, r.refused, r.skipped = routes, refused, skipped
+	r.pulled = pulled
 	r.mu.Unlock()
 	r.set.wake()
 }
@@ -175,7 +177,7 @@ func (r *router) close() {
 func (r *router) up() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.endpoint != nil && len(r.refused) == 0 && r.endpoint.Status().State == openvpn.StateUp
+	return r.endpoint != nil && len(r.pulled.Refused) == 0 && r.endpoint.Status().State == openvpn.StateUp
 }
 
 func (r *router) spec() spec             { return spec{openVPN: &r.conf} }
@@ -197,7 +199,13 @@ func (r *router) attachment() (core.Attachment, []core.Route, bool) {
 	}
 	if end := r.conf.End; end != nil {
 		tunnel := end.File.Interface
-		tunnel.Routes = slices.Concat(tunnel.Routes, r.pulled)
+		tunnel.Routes = slices.Concat(tunnel.Routes, r.pulled.Routes)
+		tunnel.Defaults = r.pulled.Defaults
+		tunnel.BlockLocal = r.pulled.BlockLocal
+		if end.File.Tunnel.Pull {
+			r.remote = cmp.Or(r.endpoint.Status().Peer.Addr().Unmap().WithZone(""), r.remote)
+			tunnel.Remote = r.remote
+		}
 		return core.Attachment{Interface: r.device, MTU: end.File.MTU, Local: end.File.Local(), HostTunnel: &tunnel}, routes, true
 	}
 	t := r.conf.Tunnel

@@ -27,9 +27,9 @@ func (r *router) snapshot() Status {
 	if fault := s.setCertificates(r.conf.CheckCertificates(nil, time.Now())); fault != "" {
 		s.Findings = append(s.Findings, certificateFinding(fault))
 	}
-	if len(r.skipped) > 0 {
+	if len(r.pulled.Skipped) > 0 {
 		s.Findings = append(s.Findings, core.Finding{
-			Check: check.OpenVPNPush, Cause: fmt.Sprintf("its peer pushes %q, which meshd does not apply", r.skipped),
+			Check: check.OpenVPNPush, Cause: fmt.Sprintf("its peer pushes %q, which meshd does not apply", r.pulled.Skipped),
 			Fix: "move these options from the file of the peer to the file of this end",
 		})
 	}
@@ -43,10 +43,10 @@ func (r *router) snapshot() Status {
 	e := r.endpoint.Status()
 	s.setConnection(e)
 	switch {
-	case len(r.refused) > 0:
+	case len(r.pulled.Refused) > 0:
 		s.CannotStart = true
-		s.LastError = fmt.Sprintf("its peer pushes %q, which meshd cannot apply, so traffic may bypass the tunnel; "+
-			"push plain routes instead, or put route-nopull and the routes into the file of this end", r.refused)
+		s.LastError = fmt.Sprintf("its peer pushes %q, which meshd cannot apply; "+
+			"push plain routes instead, or put route-nopull and the routes into the file of this end", r.pulled.Refused)
 	case e.State == openvpn.StateUp:
 		s.State = StateUp
 	case e.State == openvpn.StateConnecting && !r.wasUp: // a router that was up before counts as down while it reconnects

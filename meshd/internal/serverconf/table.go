@@ -125,6 +125,7 @@ var tunnelRules = []rule{
 			"ifconfig-pool-persist server server-ipv6 tls-crypt-v2",
 		refusal: "the option is for a server with many clients",
 	},
+	{names: "allow-pull-fqdn", refusal: "meshd resolves no names in pushed routes, so their traffic would bypass the tunnel"},
 	{names: "auth-token auth-token-user auth-user-pass static-challenge", refusal: "meshd sends no passwords"},
 	{
 		names:   "connection http-proxy http-proxy-option http-proxy-override http-proxy-user-pass proto-force socks-proxy",

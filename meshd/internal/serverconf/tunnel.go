@@ -6,12 +6,10 @@ import (
 	"net"
 	"net/netip"
 	"regexp"
-	"slices"
 	"strconv"
 	"strings"
 	"time"
 
-	"github.com/planetmesh/planetmesh/overlay/core"
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
 
@@ -208,36 +206,4 @@ func (r *reader) readTunnelPush() {
 	if len(strings.Join(t.Push, ",")) >= openvpn.MaxPush {
 		r.refuse(r.last("push"), "the pushed options do not fit into one message", "move routes to the file of the peer")
 	}
-}
-
-// routingOptions decide where the packets of the host go. With push-continuation, the routes fill several messages.
-var routingOptions = []string{"block-ipv6", "client-nat", "push-continuation", "redirect-gateway", "redirect-private"}
-
-// PulledRoutes returns the routes among the options that the peer of a tunnel has pushed. refused has the options
-// without which packets take another way than with OpenVPN. skipped has the other options that OpenVPN would have applied.
-func (s *Server) PulledRoutes(pushed []string) (routes []core.TunnelRoute, refused, skipped []string) {
-	pulled := &Server{Version: s.Version, Interface: core.HostTunnel{Addresses: s.Interface.Addresses, Peer: s.Interface.Peer}}
-	negotiated := []string{"cipher", "peer-id", "protocol-flags", "key-derivation", "tun-mtu"} // the handshake has settled these
-	for _, line := range pushed {
-		words, err := splitLine(line)
-		isEmpty := err == nil && len(words) == 0
-		needsNoAction := len(words) > 0 && (slices.Contains(negotiated, words[0]) || hasNoEffect(words[0]))
-		if isEmpty || needsNoAction {
-			continue
-		}
-		r := &reader{server: pulled}
-		before := len(pulled.Interface.Routes)
-		isRoute := len(words) > 1 && (words[0] == "route" || words[0] == "route-ipv6")
-		if isRoute {
-			r.options = append(slices.Clone(s.Tunnel.routeDefaults), Option{Name: words[0], Args: words[1:]})
-			r.readRoutes()
-		}
-		isRoutingOption := len(words) > 0 && slices.Contains(routingOptions, words[0])
-		if isRoutingOption || len(r.Refusals) > 0 {
-			refused = append(refused, line)
-		} else if len(pulled.Interface.Routes) == before {
-			skipped = append(skipped, line)
-		}
-	}
-	return pulled.Interface.Routes, refused, skipped
 }

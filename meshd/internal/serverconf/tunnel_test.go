@@ -73,11 +73,27 @@ func TestEndOfATunnelChecksTheUsageOnlyIfItsFileSaysSo(t *testing.T) {
 
 func TestPulledOptionsAreAppliedOrNamed(t *testing.T) {
 	s := parseEnd(clientEnd + "route-metric 7").Server
-	got := fmt.Sprint(s.PulledRoutes([]string{
-		"route 192.168.1.0 255.255.255.0", "redirect-gateway def1", "route", "cipher AES-256-GCM", "route lan.example", "block-ipv6",
-	}))
-	if want := "[{192.168.1.0/24 10.9.0.1 7}] [redirect-gateway def1 route lan.example block-ipv6] [route]"; got != want {
-		t.Errorf("got %s, want %s", got, want)
+	const halves = "[{0.0.0.0/1 10.9.0.1 0} {128.0.0.0/1 10.9.0.1 0}]"
+	for pushed, want := range map[string]string{
+		"route 192.168.1.0 255.255.255.0,cipher AES-256-GCM": "[{192.168.1.0/24 10.9.0.1 7}] [] invalid IP [] []",
+		"route 192.168.1.0 255.255.255.0,route-metric 9":     "[{192.168.1.0/24 10.9.0.1 9}] [] invalid IP [] []",
+		"route,route lan.example,block-ipv6":                 "[] [] invalid IP [route lan.example block-ipv6] [route]",
+		"redirect-gateway":                                   "[] " + halves + " invalid IP [] []",
+		"redirect-gateway def1 block-local":                  "[] " + halves + " 10.9.0.1 [] []",
+		"redirect-private":                                   "[] [] invalid IP [] []",
+		"redirect-gateway def1,route-gateway 10.77.0.1":      "[] [] invalid IP [redirect-gateway def1] []",
+		"redirect-gateway ipv6 !ipv4": "[] [{::/3 invalid IP 7} {2000::/4 invalid IP 7} {3000::/4 invalid IP 7} {fc00::/7 invalid IP 7}] " +
+			"invalid IP [] []",
+	} {
+		if got := fmt.Sprint(s.Pull(strings.Split(pushed, ","))); got != "{"+want+"}" {
+			t.Errorf("%s: got %s, want {%s}", pushed, got, want)
+		}
+	}
+}
+
+func TestEndOfATunnelRefusesNamesInPushedRoutes(t *testing.T) {
+	if report := parseEnd(clientEnd + "allow-pull-fqdn"); report.Server != nil {
+		t.Error("the file is accepted")
 	}
 }
 

@@ -159,7 +159,7 @@ func (h *Host) undo(link string) error {
 		links = append(links, link)
 	}
 	for _, name := range links {
-		errs = append(errs, h.removeBypass(name))
+		errs = append(errs, h.removeBypass(name), h.setAroundTunnels(name, nil))
 		l, err := h.link(name)
 		if errors.Is(err, fs.ErrNotExist) {
 			continue

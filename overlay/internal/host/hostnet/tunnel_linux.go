@@ -1,11 +1,14 @@
 package hostnet
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io/fs"
+	"slices"
 
 	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
@@ -47,4 +50,47 @@ func ConfigureTunnel(name string, t site.HostTunnel) error {
 		}
 	}
 	return errors.Join(errs...)
+}
+
+// SetAroundTunnels installs the routes of Facts.PlanTunnel that lead around the tunnels, and removes the others. They are
+// in the main table and apply to all packets, as those of OpenVPN do. Close removes them, and so does Open after a crash.
+func (h *Host) SetAroundTunnels(ctx context.Context, want []BypassRoute) error {
+	if err := h.lock(ctx); err != nil {
+		return err
+	}
+	defer h.unlock()
+	return h.setAroundTunnels(h.cfg.Link, want)
+}
+
+func (h *Host) setAroundTunnels(overlay string, want []BypassRoute) error {
+	metric := aroundMetric | bypassTable(overlay)<<1&aroundMask
+	var errs []error
+	var have, routes []netlink.Route
+	for _, family := range families {
+		marked, err := h.routes.marked(family)
+		if err != nil {
+			return err
+		}
+		have = append(have, marked...)
+	}
+	have = slices.DeleteFunc(have, func(r netlink.Route) bool { return r.Priority&^1 != metric })
+	add := func(w BypassRoute, metric int) {
+		r, err := h.kernelBypassRoute(w, unix.RT_TABLE_MAIN)
+		r.Priority = metric
+		isNew := !slices.ContainsFunc(routes, func(o netlink.Route) bool { return prefixMetricOf(o) == prefixMetricOf(r) })
+		if err != nil {
+			errs = append(errs, fmt.Errorf("route to %v through %v: %w", w.To, w, err))
+		} else if isNew { // two tunnels may have one peer
+			routes = append(routes, r)
+		}
+	}
+	for _, w := range want {
+		// The kernel deletes a route when its uplink goes down. A throw route then keeps the tunnel's packets out of the tunnel.
+		add(BypassRoute{To: w.To}, metric+1)
+		if w.Interface != "" {
+			add(w, metric)
+		}
+	}
+	_, err := h.syncRoutes(have, routes, addFirst)
+	return errors.Join(append(errs, err)...)
 }

@@ -2,7 +2,14 @@
 
 package hostnet
 
-import "github.com/planetmesh/planetmesh/overlay/internal/model/site"
+import (
+	"context"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
+)
 
 // ConfigureTunnel returns an error that matches errors.ErrUnsupported.
 func ConfigureTunnel(string, site.HostTunnel) error { return unsupported() }
+
+// SetAroundTunnels returns an error that matches errors.ErrUnsupported.
+func (*Host) SetAroundTunnels(context.Context, []BypassRoute) error { return unsupported() }

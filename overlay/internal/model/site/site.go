@@ -89,6 +89,12 @@ type HostTunnel struct {
 	Peer netip.Addr
 	// Routes never replace a route of the host.
 	Routes []TunnelRoute
+	// Defaults are the routes that stand for a default route. Unlike Routes, they do not say what is behind the tunnel.
+	Defaults []TunnelRoute
+	// BlockLocal, unless zero, is the next hop in the tunnel for the IPv4 subnets of the uplink.
+	BlockLocal netip.Addr
+	// Remote is the outer address of the peer, or zero. It keeps the host's route if a route through the tunnel contains it.
+	Remote netip.Addr
 	// QueueLength is the length of the transmit queue in packets; 0 means the kernel's default.
 	QueueLength int
 }

@@ -124,6 +124,10 @@ type attachments struct {
 	log   *slog.Logger
 	mesh  *hostnet.Host            // configures the overlay interface; may be nil
 	hosts map[string]*hostnet.Host // one for each configured interface, by name; host tunnels have none
+
+	// remotes has the outer address of the peer of each host tunnel. An entry stays until its interface is gone, because
+	// the tunnel's routes stay as long.
+	remotes map[string]netip.Addr
 }
 
 const (
@@ -170,9 +174,9 @@ func (a *attachments) apply(ctx context.Context, want []site.Attachment, own []n
 			delete(a.hosts, name)
 		}
 	}
+	errs = append(errs, a.applyHostTunnels(ctx, want))
 	for _, w := range want {
 		if w.HostTunnel != nil {
-			errs = append(errs, hostnet.ConfigureTunnel(w.Interface, *w.HostTunnel))
 			continue
 		}
 		h := a.hosts[w.Interface]
@@ -187,6 +191,46 @@ func (a *attachments) apply(ctx context.Context, want []site.Attachment, own []n
 		if err := h.Apply(ctx, desiredOf(w, own, exported, ipv6)); err != nil {
 			errs = append(errs, fmt.Errorf("attachment %s: %w", w.Interface, err))
 		}
+	}
+	return errors.Join(errs...)
+}
+
+// applyHostTunnels configures the host tunnels. The routes around them come first, so that no tunnel gets its own packets.
+func (a *attachments) applyHostTunnels(ctx context.Context, want []site.Attachment) error {
+	tunnels := make(map[string]site.HostTunnel)
+	for _, w := range want {
+		if w.HostTunnel != nil {
+			tunnels[w.Interface] = *w.HostTunnel
+		}
+	}
+	if len(tunnels)+len(a.remotes) == 0 {
+		return nil
+	}
+	facts, err := a.mesh.Facts()
+	if err != nil {
+		return err
+	}
+	var around []hostnet.BypassRoute
+	remotes := make(map[string]netip.Addr)
+	for name, remote := range a.remotes {
+		_, exists := facts.Interface(name)
+		if _, wanted := tunnels[name]; exists && !wanted {
+			_, routes := facts.PlanTunnel(name, site.HostTunnel{Remote: remote})
+			around = append(around, routes...)
+			remotes[name] = remote
+		}
+	}
+	for name, t := range tunnels {
+		through, routes := facts.PlanTunnel(name, t)
+		around = append(around, routes...)
+		remotes[name] = t.Remote
+		t.Routes = through
+		tunnels[name] = t
+	}
+	a.remotes = remotes
+	errs := []error{a.mesh.SetAroundTunnels(ctx, around)}
+	for _, name := range slices.Sorted(maps.Keys(tunnels)) {
+		errs = append(errs, hostnet.ConfigureTunnel(name, tunnels[name]))
 	}
 	return errors.Join(errs...)
 }
