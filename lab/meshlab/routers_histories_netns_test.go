@@ -103,7 +103,7 @@ func TestRoutersKeepOSPFWhileZebraIsBusy(t *testing.T) {
 		m.withPins(1, func(n int) {
 			m.must(m.zebra[n].Signal(syscall.SIGSTOP))
 			defer func() { m.must(m.zebra[n].Signal(syscall.SIGCONT)) }()
-			m.shell(n, "for i in $(seq 200); do echo route add blackhole 198.18.0.1; echo route del blackhole 198.18.0.1; done | ip -batch -")
+			m.shell(n, "for i in $(seq 200); do for op in add del; do echo route $op blackhole 198.18.0.1; done; done | ip -batch -")
 			step(n)
 			m.awaitAddresses(n)
 		})

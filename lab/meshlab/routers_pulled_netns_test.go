@@ -18,7 +18,8 @@ import (
 func newPushingServer(t *testing.T, pushed ...string) *routers {
 	w := newRouters(t, netlab.IPv4, map[int]placement{1: onRouter, 2: inPlace})
 	w.shell(1, "ip address add 198.51.100.1 dev lo; ip address add 203.0.113.7 dev lo")
-	w.shell(2, "ip route replace default via %s; nft add rule ip site leave oifname eth0 ip daddr 203.0.113.7 counter name clear", w.uplink(1))
+	w.shell(2, "ip route replace default via %s", w.uplink(1))
+	w.shell(2, "nft add rule ip site leave oifname eth0 ip daddr 203.0.113.7 counter name clear")
 	const timers = "ping 1\nping-restart 5\n"
 	server := tlsOptions(1, "tls-server") + timers + "local 198.51.100.1\nroute 192.168.2.0 255.255.255.0\n"
 	for _, option := range append(pushed, "route 192.168.1.0 255.255.255.0") {
