@@ -26,6 +26,7 @@ func (m *Mesh) buildTeardown() {
 	} else if cfg.Forwards {
 		m.hostConnections = m.platform.connections(m)
 		cfg.Connections = m.hostConnections
+		cfg.ProbeIPv6 = m.hostConnections.ProbeIPv6
 	}
 	m.teardown = teardown.New(cfg)
 }

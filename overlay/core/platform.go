@@ -3,6 +3,7 @@ package core
 import (
 	"context"
 	"net"
+	"net/netip"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/wgdev"
 	"github.com/planetmesh/planetmesh/overlay/internal/diagnosis/diagnose"
@@ -36,6 +37,7 @@ type platform interface {
 // hostConnections is router.Connections.
 type hostConnections interface {
 	teardown.Connections
+	ProbeIPv6(func(netip.Addr) bool)
 	Run(context.Context) error
 }
 

@@ -67,7 +67,10 @@ func (d Desired) cacheVerdict(kind verdictKind) [][]expr.Any {
 
 // markerFormat is the name of an empty chain that records the generation of a table. This process and the next process
 // read the name to keep using a slot. The gateways of other meshes on this host read the name to avoid that slot.
-const markerFormat = "generation-%d-%s"
+const (
+	markerFormat = markerPrefix + "%d-%s"
+	markerPrefix = "generation-"
+)
 
 // marker returns the empty chain that markerFormat names, or no chain for the zero value.
 func (g generation) marker() []chainRules {
@@ -80,38 +83,32 @@ func (g generation) marker() []chainRules {
 // installedGenerations returns the generations in the tables of all gateways on this host.
 func installedGenerations(chains []*nftables.Chain) (all []generation) {
 	for _, c := range chains {
+		if !strings.HasPrefix(c.Table.Name, TableName("")) || !strings.HasPrefix(c.Name, markerPrefix) {
+			continue
+		}
 		var g generation
-		_, err := fmt.Sscanf(c.Name, markerFormat, &g.slot, &g.rules)
-		isMarker := err == nil && strings.HasPrefix(c.Table.Name, TableName(""))
-		if isMarker && 1 <= g.slot && g.slot <= generationSlots {
+		if _, err := fmt.Sscanf(c.Name, markerFormat, &g.slot, &g.rules); err == nil && 1 <= g.slot && g.slot <= generationSlots {
 			all = append(all, g)
 		}
 	}
 	return all
 }
 
-// rulesDigest identifies the rules of the ACL. It hashes the encoded chains instead of fields of d, so the digest covers
+// rulesDigest identifies the rules of the ACL. It hashes the content of the chains instead of fields of d, so the digest covers
 // everything that a verdict depends on.
 func rulesDigest(link string, d Desired) string {
 	// The digest must not depend on the slot or on the kernel's features, which do not change a verdict.
 	d.generation = generation{}
 	d.missing = 0
 	sum := sha256.New()
-	for _, c := range aclChains(link, d, *nftables.ChainPriorityMangle, false) {
-		fmt.Fprintln(sum, c.chain.Name)
-		for _, rule := range c.rules {
-			for _, e := range rule {
-				encoded, _ := expr.Marshal(byte(nftables.TableFamilyINet), e) // installing the rule reports the error
-				sum.Write(encoded)
-			}
-			fmt.Fprintln(sum)
-		}
+	for _, c := range contentOf(d, aclChains(link, d, *nftables.ChainPriorityMangle, false)) {
+		fmt.Fprintln(sum, c.chain.Name, strings.Join(c.comments, ""))
 	}
 	return fmt.Sprintf("%x", sum.Sum(nil)[:12])
 }
 
 // generationFor returns the generation for the ACL of d. Rules that are already installed keep their generation. New rules
-// get a slot that no table uses, whose labels generationFor clears first.
+// get a slot that no table uses, and whose labels no conntrack entry has.
 //
 // have is nil if the ruleset could not be read. New rules then get the zero value, which turns the cache off. They also
 // get the zero value if no slot is free, or if the labels cannot be cleared.
@@ -131,30 +128,56 @@ func (f *Firewall) generationFor(d Desired, have *kernelState) generation {
 		}
 		return generation{}
 	}
+	installed := installedGenerations(have.chains)
 	// A saved ruleset may have brought back older rules with the same slot, which have then labelled flows.
 	isUsable := func(g generation) bool {
 		sharesSlot := func(other generation) bool { return other.slot == g.slot && other.rules != g.rules }
-		return g.rules == f.cache.rules && !slices.ContainsFunc(have.generations, sharesSlot)
+		return g.rules == f.cache.rules && !slices.ContainsFunc(installed, sharesSlot)
 	}
-	if i := slices.IndexFunc(have.generations, isUsable); i >= 0 {
-		f.cache.last = have.generations[i]
+	if i := slices.IndexFunc(installed, isUsable); i >= 0 {
+		f.cache.last = installed[i]
 		return f.cache.last
 	}
 	// The search takes the slots in turn, beginning after the last slot that was used. The flows that still have the
 	// labels of that next slot have had the longest time to end.
+	var free []int
 	for n := range generationSlots {
-		next := generation{slot: (f.cache.last.slot+n)%generationSlots + 1, rules: f.cache.rules}
-		if slices.ContainsFunc(have.generations, func(g generation) bool { return g.slot == next.slot }) {
-			continue
+		slot := (f.cache.last.slot+n)%generationSlots + 1
+		if !slices.ContainsFunc(installed, func(g generation) bool { return g.slot == slot }) {
+			free = append(free, slot)
 		}
-		if err := f.clearLabels(labelsOf(next.slot)); err != nil {
-			f.log.Debug("verdicts are not cached", "err", err)
-			break
-		}
-		f.cache.last = next
-		return next
 	}
-	return generation{}
+	if len(free) == 0 {
+		return generation{}
+	}
+	if err := f.takeSlot(free); err != nil {
+		f.log.Debug("verdicts are not cached", "err", err)
+		return generation{}
+	}
+	f.cache.last = generation{slot: free[0], rules: f.cache.rules}
+	return f.cache.last
+}
+
+// slotsPerListing is how many slots one listing of conntrack clears. The other slots were in use last, so many of their flows
+// still exist, and each of those would need a request.
+const slotsPerListing = 8
+
+// takeSlot makes sure that no conntrack entry has a label of the first free slot. If that needs a listing of conntrack,
+// takeSlot also clears the next slots, so that the next generations need no listing.
+func (f *Firewall) takeSlot(free []int) error {
+	taken := labelsOf(free[0])
+	if f.snapshot.cleared&taken == 0 {
+		var labels hostnet.Labels
+		for _, slot := range free[:min(len(free), slotsPerListing)] {
+			labels |= labelsOf(slot)
+		}
+		if err := f.clearLabels(labels); err != nil {
+			return err
+		}
+		f.snapshot.cleared = labels
+	}
+	f.snapshot.cleared &^= taken
+	return nil
 }
 
 // verdictCache is what generationFor keeps between its calls.

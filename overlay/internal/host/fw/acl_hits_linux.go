@@ -19,17 +19,14 @@ import (
 
 // hitCounters report the hits of the ACL rules in the main table to the Observer of the ACL.
 type hitCounters struct {
-	digest   string                               // the digest of the installed table, which readCounters checks for every chain
 	sets     []aclRules                           // the lists of rules that have an Observer; empty if the ACL denies nothing
 	chains   map[string]countingChain[aclCounter] // the chain for the requests of each list, by the name of the list
 	reported map[string][]uint64                  // the hits reported so far, by the name of the list and the index of the rule
 }
 
-// newHitCounters returns the hitCounters for a table that was built from d. It compiles the rules again to learn the
-// positions of their counters.
+// newHitCounters returns the hitCounters for a table that was built from d.
 func newHitCounters(d Desired) hitCounters {
 	h := hitCounters{
-		digest:   d.digest(),
 		chains:   make(map[string]countingChain[aclCounter]),
 		reported: make(map[string][]uint64),
 	}
@@ -38,8 +35,16 @@ func newHitCounters(d Desired) hitCounters {
 	}
 	for _, set := range h.sets {
 		const counted = true // as in the main table, where only the rules for requests count
-		h.chains[set.name], _ = set.compile(d, requests, counted)
+		h.chains[set.name] = d.compiled.get(set, d, requests, counted).chain
 		h.reported[set.name] = make([]uint64, len(set.rules))
+	}
+	return h
+}
+
+// continuing returns h for a table whose counters have not changed since those of earlier.
+func (h hitCounters) continuing(earlier hitCounters) hitCounters {
+	for name, hits := range h.reported {
+		copy(hits, earlier.reported[name])
 	}
 	return h
 }

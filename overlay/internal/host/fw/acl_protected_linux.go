@@ -17,9 +17,10 @@ import (
 // in an owned table. It keeps filtering while another process has flushed the main table. The main table cannot
 // be owned itself: with the kernel's WireGuard it has to outlive this process.
 type protectedACL struct {
-	table  *ownedTable // nil before the first Apply
-	digest string      // identifies the content of the table; "" after an error, so that the next update tries again
-	err    error       // the error of the last update; see Unprotected
+	table   *ownedTable // nil before the first Apply
+	digest  string      // identifies the content of the table; "" after an error, so that the next update tries again
+	content content     // describes the chains of the table; nil after an error
+	err     error       // the error of the last update; see Unprotected
 }
 
 // updateProtected creates or replaces the owned table as d requires. It stores an error in f.protected.err.
@@ -58,12 +59,32 @@ func (f *Firewall) replaceProtected(d Desired) (err error) {
 		attempts = append(attempts, featureConntrack|featureLabels|featureReject)
 	}
 	for _, missing := range attempts {
-		err = f.protected.table.replace(withFirstRules(f.link, protectedChains(f.link, d.without(missing), f.foreignNAT)))
+		err = f.setProtected(d.without(missing))
 		if !errors.Is(kernelError(err), errors.ErrUnsupported) {
 			break
 		}
 	}
 	return err
+}
+
+// setProtected changes the chains of the owned table that differ from those for d, or else replaces the table.
+func (f *Firewall) setProtected(d Desired) error {
+	p := &f.protected
+	chains := withFirstRules(f.link, protectedChains(f.link, d, f.foreignNAT))
+	want := contentOf(d, chains)
+	change, canChange := p.content.changeTo(want, chains)
+	if canChange && change.isEmpty() {
+		return nil
+	}
+	p.content = nil
+	if !canChange || p.table.change(change) != nil {
+		if err := p.table.replace(chains); err != nil {
+			return err
+		}
+	}
+	p.content = want
+	f.snapshot.committed(p.table.name, chains)
+	return nil
 }
 
 // protectedChains returns the chains of the owned table. They run just after their copies in the main table, so the main

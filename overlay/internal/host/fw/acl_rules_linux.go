@@ -100,7 +100,7 @@ func aclRulesOf(d Desired) []aclRules {
 // newACLRules expands each rule of f to one rule for each local source prefix, local destination prefix and protocol
 // number. A rule for ICMP covers ICMPv6 too.
 func newACLRules(name string, verdict verdictKind, f policy.Filter, local localAddresses) aclRules {
-	set := aclRules{name: name, verdict: verdict, filter: f, local: local}
+	set := aclRules{name: name, verdict: verdict, filter: f, local: local, rules: make([]policy.Rule, 0, len(f.Rules))}
 	for _, r := range f.Rules {
 		protocols := []policy.Protocol{r.Protocol}
 		if r.Protocol == policy.ICMP {
@@ -137,8 +137,11 @@ func allowChain(rules string) string { return rules + "-allow" }
 func (s aclRules) chains(d Desired, counted bool) []chainRules {
 	all := []chainRules{{&nftables.Chain{Name: allowChain(s.name)}, slices.Concat(d.cacheVerdict(s.verdict), oneRule(accept()))}}
 	for _, v := range views {
-		chain, targets := s.compile(d, v, counted && v == requests)
-		all = append(append(all, chain.chainRules), targets...)
+		list := d.compiled.get(s, d, v, counted && v == requests)
+		all = append(all, list.chain.chainRules)
+		for _, target := range list.targets {
+			all = append(all, chainRules{&nftables.Chain{Name: target.name}, target.rules(s, d)})
+		}
 	}
 	return all
 }
@@ -154,34 +157,39 @@ type aclCounter struct {
 // A group of addresses has a chain of its own, so that the number of rules is the sum of ACL lines and prefixes, not
 // their product. Several lines share that chain, so the chain cannot count the hits of one line. Such a line has two
 // counters instead, before the jump and after a return, and its hits are the difference.
-func (s aclRules) compile(d Desired, v view, counted bool) (chain countingChain[aclCounter], targets []chainRules) {
+func (s aclRules) compile(variant listVariant) compiledList {
+	v, counted := variant.view, variant.counted
 	name := v.chainName(s.name)
+	var targets []listTarget
 	// addTarget adds a chain to targets, and returns the jump to that chain.
-	addTarget := func(suffix string, rules [][]expr.Any) []expr.Any {
-		targets = append(targets, chainRules{&nftables.Chain{Name: name + suffix}, rules})
+	addTarget := func(suffix string, rules func(aclRules, Desired) [][]expr.Any) []expr.Any {
+		targets = append(targets, listTarget{name + suffix, rules})
 		return jumpTo(name + suffix)
 	}
 	allow := goTo(allowChain(s.name))
 	deny := withVerdict(expr.VerdictDrop)
-	if counted && d.logGroup != 0 && s.filter.Observer != nil {
-		deny = addTarget("-drop", [][]expr.Any{logDenial(d.logGroup, s.name), deny})
+	if variant.logged {
+		deny = addTarget("-drop", func(s aclRules, d Desired) [][]expr.Any {
+			return [][]expr.Any{logDenial(d.logGroup, s.name), withVerdict(expr.VerdictDrop)}
+		})
 	}
 	// groups has the jump to the chain of each group. The key is a rule with only the fields that decide what the chain
 	// contains: the verdict and the groups. Rules that differ only in other fields, such as the port, share the chain.
 	groups := make(map[policy.Rule][]expr.Any)
 	// viaGroup returns the jump to a chain that gives a verdict to the addresses of a group.
-	viaGroup := func(key policy.Rule, prefixes []netip.Prefix, field addressField, verdict []expr.Any) []expr.Any {
+	viaGroup := func(key policy.Rule, members func(aclRules) []netip.Prefix, field addressField, verdict []expr.Any) []expr.Any {
 		if groups[key] == nil {
-			var rules [][]expr.Any
-			for _, p := range prefixes {
-				rules = append(rules, slices.Concat(matchAddress(p, field), verdict))
-			}
-			groups[key] = addTarget(fmt.Sprint("-group-", len(groups)), rules)
+			groups[key] = addTarget(fmt.Sprint("-group-", len(groups)), func(s aclRules, _ Desired) (rules [][]expr.Any) {
+				for _, p := range members(s) {
+					rules = append(rules, slices.Concat(matchAddress(p, field), verdict))
+				}
+				return rules
+			})
 		}
 		return groups[key]
 	}
 
-	chain = newCountingChain[aclCounter](&nftables.Chain{Name: name})
+	chain := newCountingChain[aclCounter](&nftables.Chain{Name: name})
 	// The rules of the list do not apply to two kinds of packet. A flow that a conntrack helper has expected, such as FTP
 	// data, is allowed unless its parent connection is denied. An ICMP error or a reset about a flow has a chain of its own.
 	chain.addUnnamed(matchStatus(ctExpected, true), jumpTo(parentDeniedChain))
@@ -191,23 +199,25 @@ func (s aclRules) compile(d Desired, v view, counted bool) (chain countingChain[
 		verdict := allow
 		switch {
 		case r.NewOnly:
-			verdict = addTarget(fmt.Sprint("-new-", i), s.denyNew(d, deny))
+			verdict = addTarget(fmt.Sprint("-new-", i), func(s aclRules, d Desired) [][]expr.Any { return s.denyNew(d, deny) })
 		case !r.Allow:
 			verdict = deny
 		}
 		// Each group that the rule names puts one more chain before the verdict. With two groups, the rule jumps to the chain
 		// of the sources, which jumps to the chain of the destinations, which gives the verdict.
 		key := policy.Rule{Allow: r.Allow, NewOnly: r.NewOnly}
-		destinations, toGroup := s.filter.Targets[r.To]
+		from, to := r.From, r.To
+		_, toGroup := s.filter.Targets[to]
 		if toGroup {
 			key.To = r.To
-			verdict = viaGroup(key, s.local.withoutLANs(destinations), v.responder, verdict)
+			destinations := func(s aclRules) []netip.Prefix { return s.local.withoutLANs(s.filter.Targets[to]) }
+			verdict = viaGroup(key, destinations, v.responder, verdict)
 			r.To = policy.Who{} // the chain of the group matches the destination
 		}
-		sources, fromGroup := s.filter.Groups[r.From]
+		_, fromGroup := s.filter.Groups[from]
 		if fromGroup {
 			key.From = r.From
-			verdict = viaGroup(key, sources, v.initiator, verdict)
+			verdict = viaGroup(key, func(s aclRules) []netip.Prefix { return s.filter.Groups[from] }, v.initiator, verdict)
 			r.From = policy.Who{} // the chain of the group matches the source
 		}
 		match := v.matchRule(r)
@@ -230,7 +240,7 @@ func (s aclRules) compile(d Desired, v view, counted bool) (chain countingChain[
 		}
 	}
 	chain.addUnnamed(allow) // no rule has matched
-	return chain, targets
+	return compiledList{chain: chain, targets: targets}
 }
 
 // denyNew returns the rules for policy.Rule.NewOnly. They return for an established flow, and deny a new flow and a flow

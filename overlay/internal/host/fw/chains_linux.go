@@ -19,28 +19,6 @@ type chainRules struct {
 	rules [][]expr.Any
 }
 
-// comments returns the comment of each rule of the chains, in the order in which the kernel lists the rules.
-// A comment has the digest of d, the number of the rule and the total. So the comments alone show whether a table is
-// outdated or lacks a rule.
-func comments(d Desired, chains []chainRules) []string {
-	total := 0
-	for _, ch := range chains {
-		total += len(ch.rules)
-	}
-	var all []string
-	digest := d.digest()
-	for _, ch := range chains {
-		for _, rule := range ch.rules {
-			text := comment(digest, len(all)+1, total)
-			if isAcceptInCopy(rule) {
-				text += acceptInCopyNote
-			}
-			all = append(all, text)
-		}
-	}
-	return all
-}
-
 // chains returns all chains of the main table for a desired state. Each function that it calls builds the chains of one
 // feature, and returns nothing if d does not use that feature.
 func (f *Firewall) chains(d Desired, foreign foreignNAT) []chainRules {

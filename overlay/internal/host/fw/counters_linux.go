@@ -90,8 +90,9 @@ func readChains[Name comparable](f *Firewall, chains ...countingChain[Name]) (ma
 // readCounters returns the packets of each rule that has a counter, or nothing if another process has changed the chain.
 func (f *Firewall) readCounters(c *nftables.Conn, chain string) (packets []uint64, _ error) {
 	rules, err := c.GetRules(&nftables.Table{Family: nftables.TableFamilyINet, Name: f.table}, &nftables.Chain{Name: chain})
+	installed := []byte(f.content.sharedComment(chain))
 	for _, r := range rules {
-		if !bytes.Contains(r.UserData, []byte(f.hits.digest)) { // the comment of each installed rule contains the digest
+		if !bytes.Contains(r.UserData, installed) {
 			return nil, nil
 		}
 		for _, e := range r.Exprs {

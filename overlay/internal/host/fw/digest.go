@@ -3,18 +3,18 @@ package fw
 import (
 	"crypto/sha256"
 	"fmt"
+	"slices"
 )
 
-// digest identifies a desired state. The comment of each rule contains the digest, so comparing the comments shows
-// whether a table is as desired. The next process can thus adopt a table without replacing it.
+// digest identifies a desired state within this process, so that a call that changes nothing builds no rules.
 // Each step hashes the previous sum together with some more fields.
 func (d Desired) digest() string {
-	sum := sha256.Sum256(fmt.Appendf(nil, "%s %d %t %v %v %v %v %v %v %v",
-		tableVersion, d.MTU, d.Restrict, d.Prefixes, d.Address, d.Attached, d.Source, d.outbound, d.Ports, d.Unjoined))
+	sum := sha256.Sum256(fmt.Appendf(nil, "%d %t %v %v %v %v %v %v %v",
+		d.MTU, d.Restrict, d.Prefixes, d.Address, d.Attached, d.Source, d.outbound, d.Ports, d.Unjoined))
 	sum = sha256.Sum256(fmt.Append(sum[:], d.Own, d.ErrorSource, d.dns, d.logGroup, d.missing,
 		d.AttachedElsewhere, d.Masquerade, d.Gateways, d.Exit, d.ExitClient))
 	sum = sha256.Sum256(fmt.Append(sum[:], d.Egress, d.generation, d.Granted, d.Unmapped))
-	sum = sha256.Sum256(fmt.Append(sum[:], d.policyDigest, d.reflected, d.hasFlowtable))
+	sum = sha256.Sum256(fmt.Append(sum[:], d.aclVersion, d.reflected, d.hasFlowtable))
 	if len(d.KillSwitch.Senders) > 0 {
 		sum = sha256.Sum256(fmt.Append(sum[:], d.KillSwitch))
 	}
@@ -34,28 +34,22 @@ func (d Desired) digest() string {
 	return fmt.Sprintf("%x", sum[:6])
 }
 
-// digestPolicy identifies the ACL. An ACL can be long, so Firewall.Apply calls digestPolicy once and stores the result.
-// An ACL that denies nothing adds none of its rules to the table, so all such ACLs have the digest "".
-func (d Desired) digestPolicy() string {
-	if !d.Policy.Denies() {
-		return ""
-	}
-	sum := sha256.New()
-	for f := &d.Policy; f != nil; f = f.Public {
-		fmt.Fprint(sum, f.Rules, f.Groups, f.Targets, f.Within, f.Unsynced, f.OutboundRules, f.OutboundTargets)
-	}
-	if f := d.Policy.FromClients; f != nil {
-		fmt.Fprint(sum, f.Rules, f.Groups, f.Targets)
-	}
-	if f := d.Policy.BesideMesh; f != nil {
-		fmt.Fprint(sum, "beside", f.Rules, f.Groups, f.Targets)
-	}
-	fmt.Fprint(sum, d.OtherSites)
-	return fmt.Sprintf("%x", sum.Sum(nil))
+// sourcesDigest identifies the fields that decide which sources may enter the overlay. It is the same in the next process.
+func (d Desired) sourcesDigest() string {
+	sum := sha256.Sum256(fmt.Append(nil, d.Restrict, d.Prefixes, d.Address, d.Attached, d.Exit.Uplinks, d.outbound))
+	return fmt.Sprintf("%x", sum[:6])
 }
 
-// tableVersion is an input of the digest. Change it whenever the same desired state results in other rules.
-const tableVersion = "17"
+// sameACL reports whether two states have the same rules of the ACL, for the same addresses.
+func (d Desired) sameACL(other Desired) bool {
+	if !d.Policy.Denies() && !other.Policy.Denies() { // such an ACL adds none of its rules to the table
+		return true
+	}
+	return d.Policy.Equal(other.Policy) && d.Policy.Unsynced == other.Policy.Unsynced && slices.Equal(d.OtherSites, other.OtherSites)
+}
+
+// digestSize is the number of bytes in the digest of a chain or rule.
+const digestSize = 12
 
 // commentPrefix begins the comment of every rule of ours.
 const commentPrefix = "planetmesh "

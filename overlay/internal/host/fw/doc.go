@@ -10,7 +10,7 @@
 //	foreign             a rule, chain or table of another program
 //	main table          our table with all chains, TableName; a flush of the ruleset deletes it
 //	owned table         a table that belongs to a netlink socket, so that no other process can change or flush it
-//	digest              a hash of the desired state, which the comment of each rule in the main table contains
+//	digest              a hash of a chain, which the comment of each of its rules in the main table contains
 //	label               a bit of a conntrack entry ("ct label")
 //	midstream           a TCP connection whose SYN conntrack has not seen, so that its initiator is unknown
 //
@@ -19,8 +19,9 @@
 //
 // # The main table
 //
-// Firewall.Apply reads the ruleset of the kernel, turns a Desired into chains (chains_linux.go), and replaces the table
-// if the table differs. Some of our rules depend on what foreign rules do with a packet. The files evaluate_*.go find
+// Firewall.Apply turns a Desired into chains (chains_linux.go), and changes the chains that differ (content_linux.go).
+// It reads the ruleset of the kernel only after another process has changed it (snapshot_linux.go).
+// Some of our rules depend on what foreign rules do with a packet. The files evaluate_*.go find
 // that out by interpreting the foreign rules, without sending a packet.
 //
 // The table clamps the maximum segment size of TCP connections that are forwarded into and out of the
@@ -87,7 +88,7 @@
 // accepts the packets of other interfaces. TestRulesThatAPacketMeets has the numbers.
 //
 // The table has no named sets: old programs that list all sets, as in images of kube-proxy, crash on the sets of
-// newer programs.
+// newer programs. A chain with one rule for each address serves as a set instead.
 //
 // A Tracer has a table of its own for a few seconds, in which it shows what netfilter does with some packets.
 //

@@ -82,7 +82,7 @@ func logDrop(d Desired) []expr.Any {
 		&expr.Limit{Type: expr.LimitTypePkts, Rate: dropsPerSecond, Unit: expr.LimitTimeSecond, Burst: maxDropped},
 		&expr.Log{
 			Key:   1<<unix.NFTA_LOG_GROUP | 1<<unix.NFTA_LOG_PREFIX | 1<<unix.NFTA_LOG_SNAPLEN,
-			Group: d.logGroup, Data: []byte(d.digest()), Snaplen: ipv6Header,
+			Group: d.logGroup, Data: []byte(d.sourcesDigest()), Snaplen: ipv6Header,
 		},
 	}
 }

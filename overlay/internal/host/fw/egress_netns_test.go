@@ -38,6 +38,7 @@ func TestPacketsOfTheMeshStayOffTheUplink(t *testing.T) {
 		}
 		tt.egress.OnUplink = append(tt.egress.OnUplink, Subnet{"pm0", p("fd20::2/128")}) // neighbour discovery needs a connected network
 		mustApply(t, f, Desired{Egress: tt.egress})
+		before, errBefore := f.Leaks()
 		for _, flow := range []struct {
 			from, to *peer
 			address  string
@@ -48,8 +49,8 @@ func TestPacketsOfTheMeshStayOffTheUplink(t *testing.T) {
 			}
 		}
 		leaks, err := f.Leaks()
-		if err != nil || (leaks.FromMesh == 0) != tt.forwarded || tt.own && leaks.Local > 0 {
-			t.Errorf("%s: the counters are %+v, %v", name, leaks, err)
+		if err != nil || errBefore != nil || (leaks.FromMesh == before.FromMesh) != tt.forwarded || tt.own && leaks.Local > before.Local {
+			t.Errorf("%s: the counters were %+v, %v, and are %+v, %v", name, before, errBefore, leaks, err)
 		}
 	}
 }

@@ -5,6 +5,7 @@ import (
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
+	"golang.org/x/sys/unix"
 )
 
 // This file finds out whether foreign SNAT rules change the source of a packet, by interpreting the rules. Only some
@@ -106,6 +107,28 @@ func translatesSource(e expr.Any) bool {
 		return e.Type == expr.NATTypeSourceNAT
 	case *expr.Target:
 		return slices.Contains([]string{"MASQUERADE", "SNAT", "NETMAP"}, e.Name)
+	}
+	return false
+}
+
+// hasFixedSNAT reports whether the chain may lead to a rule that translates the source, and does not masquerade.
+func (c foreignChain) hasFixedSNAT() bool {
+	mayTranslate := func(e expr.Any) bool {
+		lookup, isLookup := e.(*expr.Lookup)
+		isVerdictMap := isLookup && lookup.IsDestRegSet && lookup.DestRegister == unix.NFT_REG_VERDICT // leads to any chain
+		return isVerdictMap || translatesSource(e) && !masquerades(e)
+	}
+	chains := []*nftables.Chain{c.base}
+	for i := 0; i < len(chains); i++ { // the loop appends the targets of jumps
+		for _, r := range c.rules.rulesOf(chains[i]) {
+			if r == unreadableRule || slices.ContainsFunc(r.Exprs, mayTranslate) {
+				return true
+			}
+			v, _ := verdictOf(r)
+			if target := c.rules.chains[keyOf(c.base.Table, v.Chain)]; target != nil && !slices.Contains(chains, target) {
+				chains = append(chains, target)
+			}
+		}
 	}
 	return false
 }

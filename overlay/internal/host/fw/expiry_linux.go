@@ -14,6 +14,9 @@ import (
 // 1970, in host byte order.
 const metaTime expr.MetaKey = 30
 
+// expiredChain begins the names of the chains that drop. Their counters are only for the operator.
+const expiredChain = "expired-"
+
 // expiryChains drop the packets from and to each prefix after the prefix has expired. Until the earliest expiry, a
 // packet traverses only one rule. A prefix inside an expired prefix is dropped too.
 func expiryChains(link string, expiries []Expiry, priority nftables.ChainPriority) (all []chainRules) {
@@ -30,7 +33,7 @@ func expiryChains(link string, expiries []Expiry, priority nftables.ChainPriorit
 		{"in", nftables.ChainHookPrerouting, expr.MetaKeyIIFNAME, source},
 		{"out", nftables.ChainHookPostrouting, expr.MetaKeyOIFNAME, destination},
 	} {
-		expired := chainRules{chain: &nftables.Chain{Name: "expired-" + direction.name}}
+		expired := chainRules{chain: &nftables.Chain{Name: expiredChain + direction.name}}
 		for _, e := range expiries {
 			for _, p := range e.Prefixes {
 				expired.rules = append(expired.rules, dropAfter(e.At, p, direction.peer))

@@ -21,7 +21,7 @@ func (f *Firewall) install(d Desired, foreign foreignNAT) (err error) {
 		}
 		without := d.without(missing)
 		chains := f.chains(without, foreign)
-		want := comments(without, chains)
+		want := contentOf(without, chains)
 		err = f.replaceTable(chains, want)
 		if errors.Is(err, errors.ErrUnsupported) {
 			continue
@@ -34,15 +34,17 @@ func (f *Firewall) install(d Desired, foreign foreignNAT) (err error) {
 				f.log.Info("the kernel lacks an nftables feature", "effect", notice)
 			}
 		}
-		f.drops.setRules(without.digest())
+		f.drops.setRules(without.sourcesDigest())
 		f.missing = missing
 		f.drops.group = without.logGroup
 		f.rejected.read = 0
-		f.ruleComments = want
+		f.content = want
+		f.ruleComments = want.comments()
+		f.committedMain(chains)
 		f.hits = newHitCounters(without)
 		f.notInternet = d.notInternet()
 		f.installed++
-		f.log.Info("firewall table set", "table", f.table, "rules", len(want))
+		f.log.Info("firewall table set", "table", f.table, "rules", len(f.ruleComments))
 		return nil
 	}
 	return err

@@ -26,18 +26,30 @@ type foreignNAT struct {
 	reflected []portForward
 	// hasFlowtable says that another program may offload flows.
 	hasFlowtable bool
+	// hasFixedSNAT says that a foreign rule may translate sources otherwise than by masquerading.
+	hasFixedSNAT bool
 }
 
 // readForeignNAT reads the foreign rules and evaluates them for f.desired. chains are all nftables chains of the host.
-// Before the first Apply there is no desired state, and the result has only the fields present and hasFlowtable.
-func (f *Firewall) readForeignNAT(c *nftables.Conn, chains []*nftables.Chain) foreignNAT {
-	rules, hasNAT := f.readForeignRules(newRuleset(c, chains), chains)
+// Before the first Apply there is no desired state, and the result lacks the fields outbound and reflected.
+func (f *Firewall) readForeignNAT(rs *ruleset, chains []*nftables.Chain) foreignNAT {
+	rules, hasNAT := f.readForeignRules(rs, chains)
 	nat := foreignNAT{present: hasNAT, hasFlowtable: len(rules.forward) > 0 && f.anyFlowtable()}
+	nat.hasFixedSNAT = slices.ContainsFunc(rules.sourceNAT, foreignChain.hasFixedSNAT)
 	if f.desired != nil {
 		nat.outbound = rules.outbound(f.link, *f.desired, f.foreignNAT.outbound.blocked)
 		nat.reflected = rules.uplinkForwards(*f.desired)
 	}
 	return nat
+}
+
+// MayKeepSource reports whether a connection may keep a translated source address after its route has moved to another
+// interface. That needs SNAT to a fixed address or a flowtable, at any time since Open. The kernel itself deletes a masqueraded
+// entry, and drops the packet that has shown the change (nf_nat_oif_changed in include/net/netfilter/nf_nat.h).
+func (f *Firewall) MayKeepSource() bool {
+	f.lock()
+	defer f.unlock()
+	return f.mayKeepSource
 }
 
 // readForeignRules groups the base chains of other programs by their hook. It takes the nftables chains from the argument

@@ -128,7 +128,8 @@ type Desired struct {
 	hasFlowtable bool             // another program has a flowtable
 	dns          []netip.AddrPort // the listeners of RedirectDNS
 	missing      features         // the features that the table must not use
-	policyDigest string           // see digestPolicy
+	aclVersion   uint64           // changes with each Apply for which sameACL is false
+	compiled     *compiledLists   // may be nil
 	generation   generation       // of the rules of Policy
 	logGroup     uint16           // the NFLOG group for dropped sources; 0 for none
 }

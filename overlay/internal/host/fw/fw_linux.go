@@ -7,7 +7,7 @@ import (
 	"log/slog"
 	"net/netip"
 	"slices"
-	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -18,8 +18,8 @@ import (
 
 // Firewall is our table in the kernel. Open returns a Firewall. Its methods are safe for concurrent use.
 //
-// The caller gives Apply the whole desired state, and calls Repair whenever the ruleset may have changed. Both read the
-// ruleset, and replace the main table in one transaction if the table differs. A Firewall ends in one of three ways:
+// The caller gives Apply the whole desired state, and calls Repair whenever the ruleset may have changed. If the
+// main table differs, both change it in one transaction. A Firewall ends in one of three ways:
 // Close deletes the rules, CloseForRestart keeps only those of Egress, and Detach keeps all rules for the next process.
 type Firewall struct {
 	table string // the name of the main table
@@ -29,31 +29,37 @@ type Firewall struct {
 	kernel
 	admitted atomic.Pointer[outbound] // a copy of foreignNAT.outbound, which Admits reads without the lock
 
-	semaphore    chan struct{} // the lock, which protects the table and all fields below
-	closed       bool          // Close or Detach was called
-	desired      *Desired      // the argument of the last Apply; nil before the first Apply
-	ruleComments []string      // the comments of the rules that we have installed or adopted; nil before that
-	wanted       wantedTable
-	backoff      backoff
-	installed    uint64     // how often the table was installed; see Generation
-	foreignNAT   foreignNAT // from the last time that apply could read the ruleset
-	protected    protectedACL
-	cache        verdictCache
-	drops        dropLog
-	hits         hitCounters
-	notInternet  []netip.Prefix   // Desired.notInternet of the installed table, by which ExitTransit finds its counters
-	dns          []netip.AddrPort // the listeners of RedirectDNS
-	canRedirect  bool             // the kernel is known to support the rules for dns
-	countTransit bool             // the argument of CountTransit
-	rejected     rejections
-	missing      features // the features that the kernel has refused
+	semaphore     chan struct{} // the lock, which protects the table and all fields below
+	closed        bool          // Close or Detach was called
+	desired       *Desired      // the argument of the last Apply; nil before the first Apply
+	ruleComments  []string      // the comments of the rules that we have installed or adopted; nil before that
+	content       content       // describes the chains with those rules
+	wanted        wantedTable
+	snapshot      snapshot
+	compiled      compiledLists
+	backoff       backoff
+	installed     uint64     // how often the table was installed; see Generation
+	foreignNAT    foreignNAT // from the last time that apply could read the ruleset
+	mayKeepSource bool       // the result of MayKeepSource
+	protected     protectedACL
+	cache         verdictCache
+	drops         dropLog
+	hits          hitCounters
+	notInternet   []netip.Prefix   // Desired.notInternet of the installed table, by which ExitTransit finds its counters
+	dns           []netip.AddrPort // the listeners of RedirectDNS
+	canRedirect   bool             // the kernel is known to support the rules for dns
+	countTransit  bool             // the argument of CountTransit
+	rejected      rejections
+	missing       features // the features that the kernel has refused
 }
 
 // wantedTable caches the rule comments that the main table should have. Most calls of Apply and Repair change nothing.
 // Such a call compares these comments with those in the kernel, and builds no rules.
 type wantedTable struct {
 	state    string // the cache key: the digest of the desired state, and foreignNAT.present
-	comments []string
+	content  content
+	comments []string // the result of content.comments
+	accepted bool     // accept has run for this state
 }
 
 func (f *Firewall) lock() { f.semaphore <- struct{}{} }
@@ -109,9 +115,18 @@ func (f *Firewall) Apply(d Desired) error {
 	if err := d.validate(); err != nil {
 		return fmt.Errorf("firewall: %w", err)
 	}
-	d.policyDigest = d.digestPolicy()
 	f.lock()
 	defer f.unlock()
+	if last := f.desired; last != nil {
+		d.aclVersion = last.aclVersion
+		if !d.sameACL(*last) {
+			d.aclVersion++
+		}
+	}
+	if !d.Policy.Denies() {
+		f.compiled = compiledLists{}
+	}
+	d.compiled = &f.compiled
 	f.desired = &d
 	return f.repair()
 }
@@ -149,11 +164,12 @@ func (f *Firewall) repair() error {
 // the owned table, with the foreign rules of the last reading.
 func (f *Firewall) apply(d Desired) error {
 	var known *kernelState // nil if the ruleset cannot be read
-	have, err := f.readState()
+	have, err := f.currentState()
 	if err == nil {
 		known = &have
 		f.foreignNAT = have.foreignNAT
 	}
+	f.mayKeepSource = f.mayKeepSource || err != nil || f.foreignNAT.hasFixedSNAT || f.foreignNAT.hasFlowtable
 	d.outbound = f.foreignNAT.outbound
 	d.reflected = f.foreignNAT.reflected
 	d.hasFlowtable = f.foreignNAT.hasFlowtable
@@ -163,31 +179,23 @@ func (f *Firewall) apply(d Desired) error {
 	if err != nil {
 		return err
 	}
-	if have.killSwitch || len(d.KillSwitch.Senders) > 0 { // there is a table to delete or to set
-		err = f.setKillSwitch(f.link, d.KillSwitch)
-	}
-	return errors.Join(err, f.applyMain(d, have), f.removeSavedCopies(have.savedCopies))
+	return errors.Join(f.updateKillSwitch(d.KillSwitch), f.applyMain(d, have), f.removeSavedCopies(have.savedCopies))
 }
 
-// applyMain makes the main table as desired. It compares tables by the comments of their rules, which contain the digest.
+// applyMain makes the main table as desired. It compares tables by the comments of their rules (content_linux.go).
 func (f *Firewall) applyMain(d Desired, have kernelState) error {
 	d.dns = f.dns
 	d.CountTransit = d.CountTransit || f.countTransit
 	d.logGroup = f.drops.group
 	d.missing = f.missing
-	digest := d.digest()
-	f.drops.setRules(digest)
-	if state := fmt.Sprint(digest, have.foreignNAT.present); state != f.wanted.state {
-		f.wanted.state = state
-		f.wanted.comments = comments(d, f.chains(d, have.foreignNAT))
+	f.drops.setRules(d.sourcesDigest())
+	chains := sync.OnceValue(func() []chainRules { return f.chains(d, have.foreignNAT) })
+	if state := fmt.Sprint(d.digest(), have.foreignNAT.present); state != f.wanted.state {
+		want := contentOf(d, chains())
+		f.wanted = wantedTable{state: state, content: want, comments: want.comments()}
 	}
-	want := f.wanted.comments
-	if have.exists && slices.Equal(have.comments, want) {
-		if f.ruleComments == nil { // this process adopts the table of the previous process
-			f.hits = newHitCounters(d)
-			f.notInternet = d.notInternet()
-		}
-		f.ruleComments = want
+	if have.exists && slices.Equal(have.comments, f.wanted.comments) { // also if this process adopts the previous table
+		f.accept(d)
 		return nil
 	}
 	// If another process has changed the table, the repair may have to wait, so that the two processes do not keep
@@ -200,14 +208,62 @@ func (f *Firewall) applyMain(d Desired, have kernelState) error {
 			return &ContestedError{Table: f.table, Wait: wait}
 		}
 	}
+	if change, ok := f.content.changeTo(f.wanted.content, chains()); ok && !changedByOthers && !change.isEmpty() {
+		if f.changeTable(change) == nil { // otherwise install reports the error, or finds the feature that the kernel lacks
+			f.accept(d)
+			f.committedMain(chains())
+			return nil
+		}
+	}
 	// The new table counts from zero, so the counters of the old table are read a last time.
 	f.readRejected()
 	_ = f.countHits() // without the old table there is nothing to count
 	return f.install(d, have.foreignNAT)
 }
 
-// replaceTable replaces the table in one transaction. comments has one comment for each rule of the chains, in order.
-func (f *Firewall) replaceTable(chains []chainRules, comments []string) error {
+// accept records that the main table is f.wanted, which was built from d, and that its counters go on.
+func (f *Firewall) accept(d Desired) {
+	if !f.wanted.accepted {
+		f.hits = newHitCounters(d).continuing(f.hits)
+		f.notInternet = d.notInternet()
+	}
+	f.wanted.accepted = true
+	f.content = f.wanted.content
+	f.ruleComments = f.wanted.comments
+}
+
+// committedMain records a transaction after which the main table has these chains, and f.ruleComments.
+func (f *Firewall) committedMain(chains []chainRules) {
+	f.snapshot.committed(f.table, chains)
+	f.snapshot.exists = true
+	f.snapshot.comments = f.ruleComments
+}
+
+// changeTable changes some chains of the table in one transaction.
+func (f *Firewall) changeTable(change tableChange) error {
+	c, err := f.conn()
+	if err != nil {
+		return err
+	}
+	t := &nftables.Table{Family: nftables.TableFamilyINet, Name: f.table}
+	named := func(chain *nftables.Chain) *nftables.Chain { return &nftables.Chain{Table: t, Name: chain.Name} }
+	for _, chain := range change.created {
+		c.AddChain(named(chain))
+	}
+	for _, chain := range change.flushed {
+		c.FlushChain(named(chain))
+	}
+	for _, r := range change.rules {
+		c.AddRule(&nftables.Rule{Table: t, Chain: r.chain, Exprs: r.exprs, UserData: encodeComment(r.comment)})
+	}
+	for _, chain := range change.deleted {
+		c.DelChain(named(chain))
+	}
+	return c.Flush()
+}
+
+// replaceTable replaces the table in one transaction. described is the content of the chains.
+func (f *Firewall) replaceTable(chains []chainRules, described content) error {
 	c, err := f.conn()
 	if err != nil {
 		return err
@@ -220,11 +276,9 @@ func (f *Firewall) replaceTable(chains []chainRules, comments []string) error {
 		ch.chain.Table = t
 		c.AddChain(ch.chain)
 	}
-	n := 0
-	for _, ch := range chains {
-		for _, exprs := range ch.rules {
-			c.AddRule(&nftables.Rule{Table: t, Chain: ch.chain, Exprs: exprs, UserData: encodeComment(comments[n])})
-			n++
+	for i, ch := range chains {
+		for n, exprs := range ch.rules {
+			c.AddRule(&nftables.Rule{Table: t, Chain: ch.chain, Exprs: exprs, UserData: encodeComment(described[i].comments[n])})
 		}
 	}
 	if err := c.Flush(); err != nil {
@@ -303,67 +357,6 @@ func (f *Firewall) deleteTable() error {
 		return fmt.Errorf("delete table inet %s: %w", f.table, kernelError(err))
 	}
 	return nil
-}
-
-// kernelState describes the ruleset of the kernel.
-type kernelState struct {
-	exists      bool              // the main table exists
-	killSwitch  bool              // the table of the kill switch exists
-	comments    []string          // the comments of the rules in the main table, in order
-	chains      []*nftables.Chain // the chains of the main table
-	savedCopies []string          // see Firewall.savedCopies
-	generations []generation      // the generations of the ACLs of all gateways on this host
-	foreignNAT  foreignNAT
-}
-
-// readState reads a consistent snapshot of the ruleset. It returns ErrForeignTable if the table with our name has a rule
-// that lacks our comment.
-func (f *Firewall) readState() (have kernelState, err error) {
-	err = f.readConsistently(func() (err error) {
-		have, err = f.readStateOnce()
-		return err
-	})
-	return have, err
-}
-
-func (f *Firewall) readStateOnce() (kernelState, error) {
-	var have kernelState
-	c, err := f.conn()
-	if err != nil {
-		return have, err
-	}
-	tables, err := c.ListTablesOfFamily(nftables.TableFamilyINet)
-	if err != nil {
-		return have, fmt.Errorf("list tables: %w", kernelError(err))
-	}
-	all, err := c.ListChains()
-	if err != nil {
-		return have, fmt.Errorf("list chains: %w", kernelError(err))
-	}
-	have.foreignNAT = f.readForeignNAT(c, all)
-	have.generations = installedGenerations(all)
-	have.savedCopies = f.savedCopies(tables)
-	have.exists = slices.ContainsFunc(tables, func(t *nftables.Table) bool { return t.Name == f.table })
-	have.killSwitch = slices.ContainsFunc(tables, func(t *nftables.Table) bool { return t.Name == killSwitchName(f.link) })
-	if !have.exists {
-		return have, nil
-	}
-	for _, chain := range all {
-		if chain.Table.Family == nftables.TableFamilyINet && chain.Table.Name == f.table {
-			have.chains = append(have.chains, chain)
-		}
-	}
-	have.comments, err = f.ownComments()
-	return have, err
-}
-
-// ownComments returns the comments of the table's rules, or ErrForeignTable.
-func (f *Firewall) ownComments() ([]string, error) {
-	all, err := f.comments(f.table)
-	if slices.ContainsFunc(all, func(c string) bool { return !strings.HasPrefix(c, commentPrefix) }) {
-		return nil, fmt.Errorf("%w: look at it with `nft list table inet %s` and delete or rename it", ErrForeignTable, f.table)
-	}
-	return all, err
 }
 
 // Generation counts how often the table was installed. The table may have been missing before each installation.

@@ -64,6 +64,12 @@ func (*Firewall) Transit() ([2]Transit, uint64, error) { return [2]Transit{}, 0,
 // Leaks returns an error that matches errors.ErrUnsupported.
 func (*Firewall) Leaks() (Leaks, error) { return Leaks{}, unsupported() }
 
+// compiledLists has no lists to cache.
+type compiledLists struct{}
+
+// MayKeepSource returns false.
+func (*Firewall) MayKeepSource() bool { return false }
+
 // HasFlowtable returns false.
 func (*Firewall) HasFlowtable() bool { return false }
 

@@ -83,11 +83,16 @@ var errRulesetChanging = errors.New("the rules change faster than they can be re
 // A listing takes several requests, and could otherwise mix chains and rules of different generations. A transient
 // error also repeats the listing.
 func (k kernel) readConsistently(list func() error) error {
+	return k.readGeneration(func(uint32) error { return list() })
+}
+
+// readGeneration is readConsistently for a listing that needs the generation ID.
+func (k kernel) readGeneration(list func(id uint32) error) error {
 	err := errRulesetChanging
 	for range maxReadAttempts {
 		before, listErr := k.rulesetGeneration()
 		if listErr == nil {
-			listErr = list()
+			listErr = list(before)
 		}
 		if transient(listErr) {
 			err = listErr

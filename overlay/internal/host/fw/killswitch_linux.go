@@ -2,6 +2,7 @@ package fw
 
 import (
 	"errors"
+	"fmt"
 	"slices"
 
 	"github.com/google/nftables"
@@ -21,17 +22,37 @@ func SetKillSwitch(link string, s KillSwitch) error {
 	if err := checkLink(link); err != nil {
 		return err
 	}
-	return kernel{}.setKillSwitch(link, s)
+	_, err := kernel{}.setKillSwitch(link, s)
+	return err
 }
 
 // killSwitchName is the name of the table. No process owns the table, so it outlasts a crash.
 func killSwitchName(link string) string { return TableName(link) + "/exit" }
 
-// setKillSwitch makes the table of the kill switch as s describes it, unless the table is already so.
-func (k kernel) setKillSwitch(link string, s KillSwitch) error {
+// updateKillSwitch calls setKillSwitch, unless the snapshot shows that the table is as s describes it.
+func (f *Firewall) updateKillSwitch(s KillSwitch) error {
+	known := &f.snapshot
+	wanted := fmt.Sprint(s)
+	if known.killSwitchSet == wanted || !known.killSwitch && len(s.Senders) == 0 {
+		return nil
+	}
+	installed, err := f.setKillSwitch(f.link, s)
+	if installed != nil {
+		known.committed(killSwitchName(f.link), installed)
+		known.killSwitch = true
+	}
+	if err == nil {
+		known.killSwitchSet = wanted
+	}
+	return err
+}
+
+// setKillSwitch makes the table of the kill switch as s describes it, unless the table is already so. If it has
+// installed a new table, it returns the chains of that table.
+func (k kernel) setKillSwitch(link string, s KillSwitch) (installed []chainRules, _ error) {
 	table := &Firewall{table: killSwitchName(link), link: link, kernel: k} // only for its methods that read and write a table
 	if len(s.Senders) == 0 {
-		return table.remove()
+		return nil, table.remove()
 	}
 	var have []string
 	err := k.readConsistently(func() (err error) {
@@ -39,20 +60,22 @@ func (k kernel) setKillSwitch(link string, s KillSwitch) error {
 		return err
 	})
 	if err != nil {
-		return err
+		return nil, err
 	}
 	for _, withICMP := range []bool{true, false} { // the kernel may lack nft_reject_inet
 		chains := withFirstRules(link, s.chains(link, *nftables.ChainPriorityMangle, withICMP))
-		want := comments(Desired{KillSwitch: s}, chains)
-		if slices.Equal(have, want) {
-			return nil
+		want := contentOf(Desired{}, chains)
+		if slices.Equal(have, want.comments()) {
+			return nil, nil
 		}
-		err = table.replaceTable(chains, want)
+		if err = table.replaceTable(chains, want); err == nil {
+			return chains, nil
+		}
 		if !errors.Is(err, errors.ErrUnsupported) {
 			break
 		}
 	}
-	return err
+	return nil, err
 }
 
 // chains returns the chains of the kill switch. With withICMP, the sender of a rejected packet gets an ICMP error.

@@ -40,7 +40,7 @@ func (f *Firewall) setEgress(d Desired) error {
 	d.hasFlowtable = have.foreignNAT.hasFlowtable
 	for _, missing := range []features{f.missing, featureConntrack} {
 		chains := withFirstRules(f.link, egressChains(f.link, d.without(missing), afterAll-1))
-		if err = f.replaceTable(chains, comments(d, chains)); !errors.Is(err, errors.ErrUnsupported) {
+		if err = f.replaceTable(chains, contentOf(d, chains)); !errors.Is(err, errors.ErrUnsupported) {
 			break
 		}
 	}
@@ -58,14 +58,15 @@ func (f *Firewall) reduceToEgress(port uint16) error {
 	if err != nil || !have.exists {
 		return err
 	}
-	if !slices.ContainsFunc(have.chains, isEgressChain) {
+	own := slices.DeleteFunc(have.chains, func(c *nftables.Chain) bool { return !isInTable(c, f.table) })
+	if !slices.ContainsFunc(own, isEgressChain) {
 		return f.deleteTable()
 	}
 	c, err := f.conn()
 	if err != nil {
 		return err
 	}
-	others := slices.DeleteFunc(slices.Clone(have.chains), isEgressChain)
+	others := slices.DeleteFunc(slices.Clone(own), isEgressChain)
 	// The kernel refuses to delete the target of a jump (nf_tables_delchain in net/netfilter/nf_tables_api.c).
 	for _, chain := range others {
 		c.FlushChain(chain)
@@ -74,7 +75,7 @@ func (f *Firewall) reduceToEgress(port uint16) error {
 		c.DelChain(&nftables.Chain{Table: chain.Table, Name: chain.Name})
 	}
 	if port != 0 {
-		acceptNextPort(c, have.chains, port)
+		acceptNextPort(c, own, port)
 	}
 	if err := c.Flush(); err != nil {
 		return fmt.Errorf("reduce table inet %s to the rule for uplinks: %w", f.table, kernelError(err))

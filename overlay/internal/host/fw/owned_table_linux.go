@@ -58,6 +58,28 @@ func (t *ownedTable) replace(chains []chainRules) error {
 	return t.commit(batch...)
 }
 
+// change makes a change that is not empty, in one transaction.
+func (t *ownedTable) change(change tableChange) error {
+	var batch []netlink.Message
+	for _, c := range change.created {
+		batch = append(batch, t.chainMessage(c))
+	}
+	for _, c := range change.flushed {
+		batch = append(batch, t.message(unix.NFT_MSG_DELRULE, 0, func(a *netlink.AttributeEncoder) {
+			a.String(unix.NFTA_RULE_CHAIN, c.Name)
+		}))
+	}
+	for _, r := range change.rules {
+		batch = append(batch, t.ruleMessage(r.chain.Name, r.exprs))
+	}
+	for _, c := range change.deleted {
+		batch = append(batch, t.message(unix.NFT_MSG_DELCHAIN, 0, func(a *netlink.AttributeEncoder) {
+			a.String(unix.NFTA_CHAIN_NAME, c.Name)
+		}))
+	}
+	return t.commit(batch...)
+}
+
 func (t *ownedTable) createMessage() netlink.Message {
 	return t.message(unix.NFT_MSG_NEWTABLE, netlink.Create|netlink.Excl, func(a *netlink.AttributeEncoder) {
 		a.Uint32(unix.NFTA_TABLE_FLAGS, tableOwner)

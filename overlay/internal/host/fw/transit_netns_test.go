@@ -63,7 +63,7 @@ func rulesMet(t *testing.T, link string, d Desired, from, to net.Conn) (rules in
 			c.rules[i] = slices.Concat(count(), rule)
 		}
 	}
-	if err := f.replaceTable(chains, comments(d, chains)); err != nil {
+	if err := f.replaceTable(chains, contentOf(d, chains)); err != nil {
 		t.Fatal(err)
 	}
 	const datagrams = 200 // far more than the packets of neighbour discovery

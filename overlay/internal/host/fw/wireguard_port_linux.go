@@ -75,13 +75,7 @@ func CanSharePort(link string) error {
 	f := &Firewall{table: TableName(link) + "-try"}
 	chains := joinPorts(Ports{Outer: 1, Inner: 1}) // a rule for a port that is unused here
 	chains = append(chains, expiryChains(link, []Expiry{{At: time.Now()}}, *nftables.ChainPriorityRaw)...)
-	var comments []string
-	for _, c := range chains {
-		for range c.rules {
-			comments = append(comments, commentPrefix+"try")
-		}
-	}
-	err := f.replaceTable(chains, comments)
+	err := f.replaceTable(chains, contentOf(Desired{}, chains))
 	if err == nil {
 		err = f.remove()
 	}

@@ -122,7 +122,13 @@ func entryName(m []byte) []byte {
 
 // listEntries calls each with every entry of a family, and with the attributes of that entry.
 func listEntries(family uint8, each func(e flowEntry, attributes []byte)) error {
-	return conntrack(family, nl.IPCTNL_MSG_CT_GET, unix.NLM_F_DUMP, nil, func(m []byte) bool {
+	return listFiltered(family, nil, each)
+}
+
+// listFiltered is listEntries for the entries that the attributes in filter select. The kernel sends only those, but an older
+// kernel ignores an attribute that it does not know.
+func listFiltered(family uint8, filter []byte, each func(e flowEntry, attributes []byte)) error {
+	return conntrack(family, nl.IPCTNL_MSG_CT_GET, unix.NLM_F_DUMP, filter, func(m []byte) bool {
 		m = m[min(len(m), nl.SizeofNfgenmsg):] // the attributes follow struct nfgenmsg
 		if e := parseFlow(m); e.original.from.Addr().IsValid() && e.reply.to.Addr().IsValid() {
 			each(e, m)

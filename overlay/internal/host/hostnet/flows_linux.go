@@ -70,8 +70,13 @@ func (e flowEntry) connection() Connection {
 }
 
 // Flows calls each for the UDP flows and the established TCP connections.
-func (Conntrack) Flows(each func(Flow)) error {
-	return listFlows(func(e flowEntry) {
+func (Conntrack) Flows(each func(Flow)) error { return flowsOf(unix.AF_UNSPEC, each) }
+
+// IPv6Flows is Flows for IPv6. The kernel does not transfer the other entries.
+func (Conntrack) IPv6Flows(each func(Flow)) error { return flowsOf(unix.AF_INET6, each) }
+
+func flowsOf(family uint8, each func(Flow)) error {
+	return listFlows(family, func(e flowEntry) {
 		f := Flow{
 			From: e.original.from, To: e.original.to, TCP: e.original.protocol == unix.IPPROTO_TCP,
 			Midstream: e.midstream(), Unreplied: !e.replied, Timeout: e.timeout,
@@ -110,7 +115,7 @@ func (c Conntrack) Add(flows []Flow) (first error) {
 	}
 	outdated := make(map[flowKey][]byte) // the attributes that update an entry of the same direction
 	reversed := make(map[flowKey][]byte) // the attributes that delete an entry of the opposite direction
-	err := listFlows(func(e flowEntry) {
+	err := listFlows(unix.AF_UNSPEC, func(e flowEntry) {
 		if f, wanted := missing[e.original]; wanted {
 			delete(missing, e.original)
 			expiresSoon := e.timeout < f.Timeout/2
@@ -174,8 +179,8 @@ func (c Conntrack) replacesOpposite(f Flow, e flowEntry) bool {
 }
 
 // listFlows calls each for TCP and UDP in zone 0.
-func listFlows(each func(flowEntry)) error {
-	err := listEntries(unix.AF_UNSPEC, func(e flowEntry, _ []byte) {
+func listFlows(family uint8, each func(flowEntry)) error {
+	err := listEntries(family, func(e flowEntry, _ []byte) {
 		if p := e.original.protocol; (p == unix.IPPROTO_TCP || p == unix.IPPROTO_UDP) && !e.zoned {
 			each(e)
 		}

@@ -36,12 +36,16 @@ const (
 // server's next packet would begin a flow in its own direction. It returns when the flowtables have dropped those flows.
 //
 // StopDenied always clears the mark and the label of an allowed entry. FollowParents has the entries with a parent.
-func (Conntrack) StopDenied(judge func(Connection) Verdict, hasFlowtable bool) error {
+// unmarked says that no other entry has the mark or the label, so that no further call is needed without a flowtable.
+func (Conntrack) StopDenied(judge func(Connection) Verdict, hasFlowtable bool) (unmarked bool, _ error) {
+	unmarked = !hasFlowtable
 	var replacements, marks []entryRequest
 	err := listEntries(unix.AF_UNSPEC, func(e flowEntry, m []byte) {
 		verdict := e.verdict(judge)
 		if e.hasParent() {
 			verdict = Unfiltered
+		} else if e.offloaded || e.parentDenied || e.labels&LabelParentDenied != 0 {
+			unmarked = false
 		}
 		parentIsDenied := e.hasParent() && e.parentDenied
 		switch {
@@ -54,12 +58,12 @@ func (Conntrack) StopDenied(judge func(Connection) Verdict, hasFlowtable bool) e
 		}
 	})
 	if err = errors.Join(err, sendMarks(slices.Concat(marks, replacements))); err != nil {
-		return fmt.Errorf("stop denied connections: %w", err)
+		return false, fmt.Errorf("stop denied connections: %w", err)
 	}
 	if len(replacements) > 0 {
 		time.Sleep(flowtableDelay)
 	}
-	return nil
+	return unmarked, nil
 }
 
 // verdict judges the connection of an entry. If the initiator is unknown, a denial of either direction counts.

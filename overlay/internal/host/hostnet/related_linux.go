@@ -1,6 +1,7 @@
 package hostnet
 
 import (
+	"encoding/binary"
 	"errors"
 	"fmt"
 
@@ -28,7 +29,11 @@ const (
 // in the expected entries. For an allowed parent, it clears the mark and the label.
 // It does not delete the expected entries, because the server's next datagram would then begin a flow in its own direction.
 func (Conntrack) FollowParents(judge func(parent Connection) Verdict) error {
-	known, err := listRelated()
+	var known relatedEntries
+	found, err := anyExpected()
+	if found && err == nil {
+		known, err = listRelated()
+	}
 	if err == nil && len(known) > 0 {
 		verdictOf := func(parent flowKey) Verdict { return judge(known.firstConnection(parent)) }
 		isDenied := func(parent flowKey) bool { return verdictOf(parent) == Denied }
@@ -39,6 +44,22 @@ func (Conntrack) FollowParents(judge func(parent Connection) Verdict) error {
 		return fmt.Errorf("update related connections: %w", err)
 	}
 	return nil
+}
+
+// anyExpected reports whether there is an expectation or an expected entry. It does not transfer the other entries, since
+// Linux 5.15. The expectations come first, because an expectation may turn into an entry meanwhile.
+func anyExpected() (found bool, _ error) {
+	err := netfilterRequest(unix.AF_UNSPEC, getExpectations, unix.NLM_F_DUMP, nil, func([]byte) bool {
+		found = true
+		return true
+	})
+	if found || err != nil {
+		return found, err
+	}
+	const statusExpected = 1 << 0 // IPS_EXPECTED of linux/netfilter/nf_conntrack_common.h
+	filter := leaf(nl.CTA_STATUS, binary.BigEndian.AppendUint32(nil, statusExpected))
+	err = listFiltered(unix.AF_UNSPEC, filter, func(e flowEntry, _ []byte) { found = found || e.hasParent() })
+	return found, err
 }
 
 func (e flowEntry) hasParent() bool { return e.parent.from.Addr().IsValid() }

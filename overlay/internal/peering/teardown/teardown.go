@@ -57,6 +57,8 @@ type Config struct {
 	Forwards bool
 	// ResetWriters ends the connections with some addresses that have unacknowledged data. It is nil with Forwards.
 	ResetWriters func(func(netip.Addr) bool)
+	// ProbeIPv6 is a cheaper Connections.Probe for IPv6 addresses. It is nil without Forwards.
+	ProbeIPv6 func(func(netip.Addr) bool)
 	// PortClosed reports whether a host answers a datagram with "port unreachable".
 	PortClosed func(context.Context, netip.AddrPort) bool
 }
@@ -177,6 +179,12 @@ func (s *Service) end(next outcome, members ...*record.Record) {
 		}
 	}
 	abandoned, takenOver := matching(false), matching(true)
+	isStandalone := func(r *record.Record) bool { return site.PlacementOf(r).Standalone }
+	onlyOverlays := s.cfg.ProbeIPv6 != nil && !slices.ContainsFunc(members, isStandalone) // see dependsOnRun
+	if next == restarted && onlyOverlays {                                                // after a restart, no address is abandoned
+		s.cfg.ProbeIPv6(takenOver)
+		return
+	}
 	s.cfg.Connections.Reset(abandoned)
 	s.cfg.Connections.Probe(takenOver)
 }

@@ -58,6 +58,7 @@ type deniedFlows struct {
 	want         *State     // the state with the ACL in force; nil before the first Apply
 	filter       policy.Filter
 	hasFlowtable bool
+	unmarked     bool // the result of the last StopDenied
 }
 
 // stopDenied ends the denied connections that a flowtable forwards, after a change of the ACL or a new flowtable.
@@ -70,8 +71,9 @@ func (h *kernel) stopDenied() {
 		return
 	}
 	var err error
-	if d.want.Filter.Denies() { // otherwise no rule reads the denials
-		err = hostnet.Conntrack{}.StopDenied(d.want.verdicts(h.Facts()), hasFlowtable)
+	hasWork := hasFlowtable || !d.unmarked
+	if hasWork && d.want.Filter.Denies() { // otherwise no rule reads the denials
+		d.unmarked, err = hostnet.Conntrack{}.StopDenied(d.want.verdicts(h.Facts()), hasFlowtable)
 	}
 	if !hasFlowtable { // followParents reports a kernel whose entries cannot be read
 		err = nil

@@ -41,6 +41,7 @@ type Connections struct {
 // teardownRequest is a call of Probe or Reset.
 type teardownRequest struct {
 	remote func(netip.Addr) bool // selects the connections by their remote address
+	isIPv6 bool                  // remote selects no IPv4 address
 	reset  bool                  // false: probe the connections
 
 	rounds    int                   // how many rounds have run
@@ -55,11 +56,16 @@ func NewConnections(link string, report *telemetry.Reporter) *Connections {
 
 // Remotes returns both ends of all TCP connections in conntrack.
 func (c *Connections) Remotes() []netip.Addr {
-	return slices.Collect(maps.Keys(c.byRemote()))
+	return slices.Collect(maps.Keys(c.byRemote(hostnet.Conntrack{}.Flows)))
 }
 
 // Probe makes the local end of each connection with the selected addresses of the mesh send an ACK.
 func (c *Connections) Probe(remote func(netip.Addr) bool) { c.add(&teardownRequest{remote: remote}) }
+
+// ProbeIPv6 is Probe for IPv6 addresses. It does not read the IPv4 entries, of which a NAT router has many.
+func (c *Connections) ProbeIPv6(remote func(netip.Addr) bool) {
+	c.add(&teardownRequest{remote: remote, isIPv6: true})
+}
 
 // Reset ends the connections with the selected addresses of the mesh.
 func (c *Connections) Reset(remote func(netip.Addr) bool) {
@@ -90,7 +96,12 @@ func (c *Connections) Run(ctx context.Context) error {
 		c.mu.Unlock()
 
 		began := time.Now()
-		table := sync.OnceValue(c.byRemote) // the due requests share one reading of conntrack
+		list := hostnet.Conntrack{}.IPv6Flows
+		if slices.ContainsFunc(active, func(r *teardownRequest) bool { return !r.isIPv6 }) {
+			list = hostnet.Conntrack{}.Flows
+		}
+		// The due requests share one reading of conntrack.
+		table := sync.OnceValue(func() map[netip.Addr][]tcpreset.Connection { return c.byRemote(list) })
 		var unfinished []*teardownRequest
 		for _, r := range active {
 			isDue := !r.due.After(began)
@@ -152,9 +163,9 @@ func (c *Connections) inMesh(addr netip.Addr) bool {
 
 // byRemote returns the TCP connections in conntrack by their remote address. Conntrack does not say which end is remote,
 // so each connection is in the result twice.
-func (c *Connections) byRemote() map[netip.Addr][]tcpreset.Connection {
+func (c *Connections) byRemote(list func(each func(hostnet.Flow)) error) map[netip.Addr][]tcpreset.Connection {
 	table := make(map[netip.Addr][]tcpreset.Connection)
-	err := hostnet.Conntrack{}.Flows(func(f hostnet.Flow) {
+	err := list(func(f hostnet.Flow) {
 		if !f.TCP {
 			return
 		}

@@ -77,7 +77,6 @@ func (f *firewall) apply(want fw.Desired) {
 	f.warnMu.Unlock()
 	f.denies.Store(want.Policy.Denies())
 	f.warn(f.table.Apply(want))
-	f.diagnose.Fire()
 }
 
 // lacksAttached reports whether the table has no rules for one of the interfaces.
@@ -166,7 +165,7 @@ func (f *firewall) warn(err error) time.Duration {
 	return rulesRetry
 }
 
-// run repairs the table and calls check after each apply and whenever the ruleset changes, until ctx ends.
+// run repairs the table and calls check after each change of the host or of the ruleset, until ctx ends.
 func (f *firewall) run(ctx context.Context, check func()) {
 	var wg sync.WaitGroup
 	defer wg.Wait()

@@ -83,7 +83,7 @@ type Host interface {
 	SetUplinks(map[netip.Addr]hostnet.BypassRoute)
 
 	// Check reads the interfaces and routes again, and reports what keeps packets from passing on this host
-	// (checks.go). Run does the same checks after every Apply and every change of the firewall.
+	// (checks.go). Run does the same checks after each Apply that had work to do, and each change of the firewall.
 	Check()
 	// AnswerForwarding answers another gateway of the site, for IPv4 and IPv6. It returns nil if the traffic is not watched.
 	AnswerForwarding(context.Context, peerapi.ForwardingQuery) *[2]Forwarding

@@ -45,6 +45,7 @@ type kernel struct {
 	misrouted  misroutedLANs
 	denied     deniedFlows
 	totals     totalsCache
+	changes    hostChanges
 
 	mu     sync.Mutex        // guards all below
 	facts  hostnet.Facts     // the interfaces and routes, as refresh has last read them
@@ -114,6 +115,7 @@ func (h *kernel) refresh() error {
 	defer h.reading.Unlock()
 	facts, err := h.net.Facts()
 	if err != nil {
+		h.changes.note() // the next Apply tries again
 		return err
 	}
 	h.mu.Lock()
@@ -222,9 +224,11 @@ func (h *kernel) Apply(ctx context.Context, want State) error {
 // apply configures the attached interfaces, then the nftables table, then the routes and addresses. At last it deletes the
 // conntrack entries that have become stale. It continues after an error, unless it cannot read the host.
 func (h *kernel) apply(ctx context.Context, want State) error {
-	if err := h.refresh(); err != nil {
-		h.Prepare(want) // the ACL does not wait for new facts
-		return err
+	if h.changes.begin() {
+		if err := h.refresh(); err != nil {
+			h.Prepare(want) // the ACL does not wait for new facts
+			return err
+		}
 	}
 	attached := want.Site.Attachments
 	if h.fw.lacksAttached(h.attachedRules(attached)) { // a new attached interface gets its rules before its routes
@@ -291,12 +295,18 @@ func (h *kernel) apply(ctx context.Context, want State) error {
 	// The kernel's WireGuard shares our UDP port, and nftables rules sort the datagrams between the two sockets.
 	// Those rules see only the first datagram of a GRO list, so such lists are switched off.
 	d.NoGROList = h.kernelPort.Load() != nil
-	errs = append(errs,
-		h.setUnreachable(inMesh, want, inSite.unreachable),
-		h.net.SetExit(ctx, h.exitRouting(want, onHost)),
-		h.net.Apply(ctx, d),
-		h.net.SetUplinkGuard(ctx, uplinkGuard(rules.Egress)), // after the interface is up
-	)
+	errs = append(errs, h.setUnreachable(inMesh, want, inSite.unreachable))
+	plan := hostPlan{site: *want.Site, announced: want.Announced, desired: d, exit: h.exitRouting(want, onHost), egress: rules.Egress}
+	isSettled := h.changes.has(plan)
+	if !isSettled {
+		err := errors.Join(
+			h.net.SetExit(ctx, plan.exit),
+			h.net.Apply(ctx, plan.desired),
+			h.net.SetUplinkGuard(ctx, uplinkGuard(plan.egress)), // after the interface is up
+		)
+		h.changes.applied(plan, err)
+		errs = append(errs, err)
+	}
 
 	// Delete the conntrack entries whose route or NAT has changed.
 	attachedToMesh, behindHostTunnels := want.Site.AttachedSources()
@@ -313,6 +323,7 @@ func (h *kernel) apply(ctx context.Context, want State) error {
 		isExit:      want.Site.Self.Exit != 0,
 		snatExempt:  append(snatExempt(rules, onHost), behindHostTunnels...),
 		denies:      want.denies(onHost),
+		keepsNAT:    h.fw.table.MayKeepSource(),
 		unrouted:    slices.DeleteFunc(slices.Clone(want.Announced), hasInterface),
 	})
 	// After a takeover, packets wait for the first Apply. That Apply therefore leaves the slow reading of conntrack to check.
@@ -324,7 +335,9 @@ func (h *kernel) apply(ctx context.Context, want State) error {
 		storeKillSwitch(h.cfg.Dir, h.cfg.Interface, rules.KillSwitch),
 		storeProtection(h.cfg.Dir, protection{Interface: h.cfg.Interface, Unreachable: h.leaks.routes, Egress: rules.Egress})))
 	h.applied.Store(&want)
-	h.fw.diagnose.Fire()
+	if !isSettled {
+		h.fw.diagnose.Fire()
+	}
 	return errors.Join(errs...)
 }
 
@@ -404,7 +417,11 @@ func (h *kernel) Run(ctx context.Context) error {
 	wg.Go(func() { h.watchTransit(ctx) })
 	wg.Go(func() { h.watchExit(ctx) })
 	wg.Go(func() { h.watchNATUsage(ctx) })
-	return h.net.Watch(ctx, h.cfg.Listener.HostChanged)
+	return h.net.Watch(ctx, func() {
+		h.changes.watched.Store(true)
+		h.changes.note()
+		h.cfg.Listener.HostChanged()
+	})
 }
 
 func (h *kernel) Close(keepProtection bool) error {

@@ -28,6 +28,7 @@ type flowPaths struct {
 	viaExit     fw.KillSwitch                 // selects the connections that use the exit node
 	isExit      bool                          // this gateway is an exit
 	denies      func(hostnet.Connection) bool // predicts the verdict of the ACL; may be nil
+	keepsNAT    bool                          // the result of fw.Firewall.MayKeepSource
 	generation  uint64                        // counts the installations of the nftables table, which may have been missing before each
 }
 
@@ -126,7 +127,10 @@ func staleTests(before, now flowPaths) (tests flowTests) {
 	added := notIn(slices.Concat(now.routed, now.announced), slices.Concat(before.routed, before.announced, before.masqueraded))
 	gainedRoute := notIn(cidr.Intersect(before.unrouted, now.announced), now.unrouted)
 	entered := append(notIn(added, now.unrouted), gainedRoute...)
-	addIf(len(entered) > 0, func(c hostnet.Connection) bool { return !now.hasMeshSource(c) && within(entered, c.To) })
+	// The kernel deletes a masqueraded entry itself, so the route of a site that joins needs no listing. The last run may
+	// have left other entries.
+	kernelDeletes := !now.keepsNAT && before.generation != 0 && len(notIn(entered, now.routed)) == 0
+	addIf(len(entered) > 0 && !kernelDeletes, func(c hostnet.Connection) bool { return !now.hasMeshSource(c) && within(entered, c.To) })
 
 	// The connection has a source address for the mesh, and now follows the routes of the host. A connection that cannot
 	// go on by those routes keeps its entry, which still knows the initiator when the route returns.

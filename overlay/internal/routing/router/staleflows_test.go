@@ -14,7 +14,7 @@ func TestEntriesAreStaleWhenTheirRouteOrNATChanges(t *testing.T) {
 	list := func(text string) []netip.Prefix { return []netip.Prefix{netip.MustParsePrefix(text)} }
 	const pc, far, web, uplink = "192.168.1.5", "192.168.2.5", "198.51.100.80", "203.0.113.1"
 	lan := list("192.168.1.0/24")
-	alone := flowPaths{announced: lan, sources: lan, generation: 1}
+	alone := flowPaths{announced: lan, sources: lan, generation: 1, keepsNAT: true}
 	down := alone
 	down.held = list("192.168.2.0/24")
 	up := down
