@@ -47,7 +47,7 @@ func TestManualHasTheSizeLimitsOfTheCode(t *testing.T) {
 		{"leaves of an organisation", gauge("leaves"), "joins are refused"},
 		{"sessions of a gateway with leaves, and of a leaf", gauge("leaf_sessions"), "leaves attach to other gateways, and dials fail; the status warns"},
 		{"records that one anti-entropy exchange compares", replicate.MaxCompared, "the next exchange continues (`entropy.limited`)"},
-		{"bytes of a record that is gossiped", gossip.MaxBroadcast, "anti-entropy delivers it (`gossip.not-broadcast`)"},
+		{"bytes of a record that is gossiped", gossip.MaxBroadcast, "its version is gossiped, and the gateways fetch it"},
 		{"expired members that a gateway remembers", peers.MaxExpired, "the oldest is dropped, with a warning in the log"},
 		{"members of the last 31 days that a gateway remembers", peers.MaxHistory, "the oldest is dropped (`history.evicted`)"},
 		{"granted prefixes of a gateway", gauge("granted_prefixes"), refused},

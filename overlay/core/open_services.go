@@ -179,6 +179,7 @@ func (m *Mesh) buildReplication(e events, last lastRun) {
 		Gossip:      m.gossip,
 	}
 	m.antiEntropy = replicate.NewAntiEntropy(replication)
+	replication.Exchanges = m.antiEntropy
 	m.broadcaster = replicate.NewBroadcaster(replication)
 	m.leaves = leaves.New(leaves.Config{
 		Self:        m.self,

@@ -14,6 +14,7 @@
 package replicate
 
 import (
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/path"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
@@ -34,6 +35,7 @@ type Config struct {
 	Peers       *peers.Table
 	Prober      Prober
 	Streams     peerapi.Streams // for AntiEntropy
+	Exchanges   Exchanges       // for Broadcaster
 	Gossip      Gossip          // for Broadcaster
 }
 
@@ -43,6 +45,11 @@ type Prober interface {
 	OnStandbyReport(trust.GatewayID)
 	ProbeAll(trust.GatewayID)
 	OnSuspicion(trust.GatewayID)
+}
+
+// Exchanges is the part of AntiEntropy that a Broadcaster uses.
+type Exchanges interface {
+	Fetch(from trust.GatewayID, notice record.Notice)
 }
 
 // Gossip is the sending side of gossip.Gossip.
