@@ -205,6 +205,7 @@ func (m *Mesh) start() {
 		{"route export", m.site.RunExport},
 		{"failure reports", m.site.ReportFailures},
 		{"memberlist join", m.broadcaster.Run},
+		{"acknowledgements", m.broadcaster.RunAcknowledgements},
 		{"deferred records", m.registry.Run},
 		{"shaping", m.shaping.Run},
 		{"impairments", m.wanemu.Run},

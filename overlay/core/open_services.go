@@ -176,6 +176,7 @@ func (m *Mesh) buildReplication(e events, last lastRun) {
 		Peers:       m.peers,
 		Prober:      m.prober,
 		Streams:     m.streams,
+		API:         m.api,
 		Gossip:      m.gossip,
 	}
 	m.antiEntropy = replicate.NewAntiEntropy(replication)

@@ -136,6 +136,7 @@ func (e events) PeerRemoved(id GatewayID) {
 	e.m.discovery.Forget(id)
 	e.m.streams.Disconnect(id)
 	e.m.antiEntropy.Forget(id)
+	e.m.broadcaster.Forget(id)
 	e.m.leaves.PeerRemoved(id)
 	e.m.psk.Forget(id)
 	e.m.names.Forget(id)
@@ -459,6 +460,8 @@ func (e events) Handle(ctx context.Context, from GatewayID, req peerapi.Request,
 		return m.acl.HandleRollback(ctx, from, req, resp)
 	case peerapi.OpPingable:
 		return m.acl.HandlePingable(ctx, from, req, resp)
+	case peerapi.OpAcknowledge:
+		return m.broadcaster.HandleAcknowledge(ctx, from, req, resp)
 	case peerapi.OpWatch:
 		return m.leaves.HandleWatch(ctx, from, req, resp)
 	case peerapi.OpRegister:
@@ -546,7 +549,7 @@ func (e events) pools() []netip.Prefix {
 }
 
 func (e events) RecordPublished(r *record.Record) {
-	e.m.broadcaster.SendRecord(r)
+	e.m.broadcaster.Publish(r)
 	e.m.leaves.RecordPublished(r)
 }
 

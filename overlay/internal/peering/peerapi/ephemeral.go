@@ -55,7 +55,7 @@ func (f EphemeralFilter) permits(op string) bool {
 	// Like any gateway, the member renews its certificate, exchanges keys, checks its clock and copies conntrack entries.
 	case OpRenew, OpRotate, OpLeave, OpRenewExpired, OpEncapsulate, OpPreshare, OpTime, OpFlows:
 		return true
-	case OpPolicy, OpSigners, OpRollback: // The member enforces the ACL itself.
+	case OpPolicy, OpSigners, OpRollback, OpAcknowledge: // The member enforces the ACL itself.
 		return true
 	case OpWatch, OpRegister, OpConnect, OpReachable: // The member may be a leaf, and must find its peers.
 		return true

@@ -57,6 +57,9 @@ const (
 	OpVerdict  = "verdict"  // evaluates the ACL for a flow
 	OpPingable = "pingable" // asks which of Hosts the gateway whose ID is Object may ping
 
+	// Package replicate.
+	OpAcknowledge = "acknowledge" // gives an issuer the sender's record (Object), which acknowledges an ACL
+
 	// Package leaves.
 	OpWatch    = "watch"    // waits at a home gateway for what is new after Since
 	OpRegister = "register" // delivers the record of a leaf (Object) to a home gateway

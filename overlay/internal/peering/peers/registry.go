@@ -28,12 +28,13 @@ type Source string
 
 // The sources of records.
 const (
-	FromDisk         Source = "disk"
-	FromAntiEntropy  Source = "anti-entropy"
-	FromGossip       Source = "gossip"
-	FromIntroduction Source = "introduction"
-	FromLookup       Source = "lookup"
-	FromRateLimit    Source = "rate limit" // the record came too soon after the previous record, and had to wait
+	FromDisk            Source = "disk"
+	FromAntiEntropy     Source = "anti-entropy"
+	FromGossip          Source = "gossip"
+	FromIntroduction    Source = "introduction"
+	FromAcknowledgement Source = "acknowledgement"
+	FromLookup          Source = "lookup"
+	FromRateLimit       Source = "rate limit" // the record came too soon after the previous record, and had to wait
 )
 
 // RegistryListener receives the changes of a Registry, which holds no lock during a call.

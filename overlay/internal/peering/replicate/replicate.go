@@ -35,6 +35,7 @@ type Config struct {
 	Peers       *peers.Table
 	Prober      Prober
 	Streams     peerapi.Streams // for AntiEntropy
+	API         *peerapi.API    // for Broadcaster
 	Exchanges   Exchanges       // for Broadcaster
 	Gossip      Gossip          // for Broadcaster
 }
@@ -50,6 +51,7 @@ type Prober interface {
 // Exchanges is the part of AntiEntropy that a Broadcaster uses.
 type Exchanges interface {
 	Fetch(from trust.GatewayID, notice record.Notice)
+	Trigger()
 }
 
 // Gossip is the sending side of gossip.Gossip.
