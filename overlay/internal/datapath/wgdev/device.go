@@ -20,6 +20,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/egress"
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/netstack"
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/offload"
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/wgfast"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/engine"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/fdset"
@@ -165,6 +166,9 @@ type Config struct {
 	Now func() time.Time
 	// Logger receives log messages; nil discards them.
 	Logger *slog.Logger
+
+	// onInitiation is wgfast.Config.OnInitiation, which the device sets for its driver.
+	onInitiation func(wgfast.Key)
 }
 
 // TUNFile is the name of the TUN device in Config.Files.

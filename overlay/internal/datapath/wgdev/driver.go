@@ -27,8 +27,6 @@ type Driver interface {
 	Initiate(key trust.ExchangeKey, restart bool) bool
 	// Rekey starts a handshake and keeps the current session meanwhile.
 	Rekey(key trust.ExchangeKey)
-	// Initiator returns the sender of a handshake initiation, false if it is not valid for this device.
-	Initiator(initiation []byte) (trust.ExchangeKey, bool)
 	// Close closes the tun.Device and the conn.Bind, and waits for the driver's goroutines.
 	Close()
 

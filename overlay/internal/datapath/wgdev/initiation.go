@@ -28,8 +28,8 @@ const (
 	labelMAC1    = "mac1----"
 )
 
-// initiationSender returns the public key of the sender of a handshake initiation that is addressed to own. The drivers
-// drop some initiations silently, and the device needs their sender to start a handshake from this side instead.
+// initiationSender returns the public key of the sender of a handshake initiation that is addressed to own. wireguard-go
+// drops some initiations silently, and the device needs their sender to start a handshake from this side instead.
 //
 // The function does the responder's steps of the whitepaper, section 5.4.2, and keeps no state. A valid result shows that
 // the sender has that key, but not that the message is fresh: an initiation can be replayed.

@@ -69,7 +69,7 @@ func (d *kernel) checkSuspects(have []wgtypes.Peer) {
 	}
 }
 
-// The next five methods implement handshaker, through which the retrier starts and watches handshakes.
+// The next four methods implement handshaker, through which the retrier starts and watches handshakes.
 
 func (d *kernel) lastHandshakes() (func(trust.ExchangeKey) (time.Time, bool), error) {
 	have, err := d.client.Device(d.name)
@@ -125,9 +125,8 @@ func (d *kernel) recreate(key trust.ExchangeKey) {
 	}
 }
 
-// rekey and initiator do nothing: the kernel does not expose incoming initiations.
-func (d *kernel) rekey(trust.ExchangeKey)                        {}
-func (d *kernel) initiator([]byte) (_ trust.ExchangeKey, _ bool) { return trust.ExchangeKey{}, false }
+// rekey does nothing. It answers incoming initiations, which the kernel does not expose.
+func (d *kernel) rekey(trust.ExchangeKey) {}
 
 // unmappedEndpoint returns the kernel's endpoint for a peer, without IPv4 mapping and zone.
 func unmappedEndpoint(p wgtypes.Peer) netip.AddrPort {

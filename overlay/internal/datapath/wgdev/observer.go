@@ -80,9 +80,12 @@ func parseEndpoints(b conn.Bind, text func(trust.GatewayID) string, changes engi
 	return endpoints, nil
 }
 
-// Open implements conn.Bind. The receive functions pass a copy of each incoming initiation to the retrier.
+// Open implements conn.Bind. For wireguard-go, the receive functions pass a copy of each incoming initiation to the retrier.
 func (s *handshakeObserver) Open(port uint16) ([]conn.ReceiveFunc, uint16, error) {
 	receive, port, err := s.Bind.Open(port)
+	if s.retrier.senderOf == nil {
+		return receive, port, err
+	}
 	for i, f := range receive {
 		receive[i] = func(bufs [][]byte, sizes []int, eps []conn.Endpoint) (int, error) {
 			n, err := f(bufs, sizes, eps)

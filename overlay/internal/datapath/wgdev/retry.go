@@ -28,7 +28,7 @@ const (
 	maxRetries  = 3                       // then WireGuard's own timer takes over
 )
 
-// Burst and rate per second of incoming initiations that are inspected. Each costs two X25519
+// Burst and rate per second of incoming initiations that are inspected. With wireguard-go, each costs two X25519
 // operations (0.1 ms).
 const (
 	maxArrived = 100
@@ -56,9 +56,12 @@ type retrier struct {
 	dev  handshaker
 	own  trust.ExchangeKey
 	wake chan struct{} // capacity 1; signals an entry in the four maps under mu
-	// arrived has the incoming initiations to inspect. When it is full, initiations are dropped; the peer retransmits.
-	arrived chan []byte
-	allowed *rate.Limiter // limits the initiations that enter arrived
+	// initiators has the senders of the incoming initiations to inspect. arrived has the initiations whose sender senderOf
+	// has yet to find. When a channel is full, initiations are dropped; the peer retransmits.
+	initiators chan trust.ExchangeKey
+	arrived    chan []byte
+	senderOf   func(initiation []byte) (trust.ExchangeKey, bool) // nil if the driver calls onInitiationFrom
+	allowed    *rate.Limiter                                     // limits the initiations that enter either channel
 	// first is the retry delay if this side has the smaller key, and second is the delay otherwise. They do not change
 	// once there are peers.
 	first, second time.Duration
@@ -88,8 +91,6 @@ type handshaker interface {
 	// initiate starts a handshake: with restart after discarding the session, else only if there is
 	// none. It reports false for an unknown peer.
 	initiate(key trust.ExchangeKey, restart bool) bool
-	// initiator returns the sender of an incoming initiation, false if it is not valid.
-	initiator(initiation []byte) (trust.ExchangeKey, bool)
 	// rekey starts a handshake and keeps the current session meanwhile.
 	rekey(key trust.ExchangeKey)
 	// recreate removes and adds a peer. Its prefixes and counters stay.
@@ -106,19 +107,20 @@ type attempt struct {
 
 func newRetrier(dev handshaker, own trust.ExchangeKey) *retrier {
 	return &retrier{
-		dev:      dev,
-		own:      own,
-		wake:     make(chan struct{}, 1),
-		arrived:  make(chan []byte, maxArrived),
-		allowed:  rate.NewLimiter(arriveRate, maxArrived),
-		first:    firstRetry,
-		second:   secondRetry,
-		wanted:   make(map[trust.ExchangeKey]bool),
-		begun:    make(map[trust.ExchangeKey]bool),
-		answered: make(map[trust.ExchangeKey]bool),
-		newPSK:   make(map[trust.ExchangeKey]bool),
-		pending:  make(map[trust.ExchangeKey]*attempt),
-		incoming: make(map[trust.ExchangeKey]*incoming),
+		dev:        dev,
+		own:        own,
+		wake:       make(chan struct{}, 1),
+		initiators: make(chan trust.ExchangeKey, maxArrived),
+		arrived:    make(chan []byte, maxArrived),
+		allowed:    rate.NewLimiter(arriveRate, maxArrived),
+		first:      firstRetry,
+		second:     secondRetry,
+		wanted:     make(map[trust.ExchangeKey]bool),
+		begun:      make(map[trust.ExchangeKey]bool),
+		answered:   make(map[trust.ExchangeKey]bool),
+		newPSK:     make(map[trust.ExchangeKey]bool),
+		pending:    make(map[trust.ExchangeKey]*attempt),
+		incoming:   make(map[trust.ExchangeKey]*incoming),
 	}
 }
 
@@ -191,6 +193,17 @@ func (r *retrier) onInitiationReceived(initiation []byte) {
 	}
 }
 
+// onInitiationFrom is onInitiationReceived for a driver that knows the sender.
+func (r *retrier) onInitiationFrom(key trust.ExchangeKey) {
+	if !r.allowed.Allow() {
+		return
+	}
+	select {
+	case r.initiators <- key:
+	default:
+	}
+}
+
 func (r *retrier) wakeUp() {
 	select {
 	case r.wake <- struct{}{}:
@@ -207,7 +220,11 @@ func (r *retrier) run(closing <-chan struct{}) {
 		case <-closing:
 			return
 		case b := <-r.arrived:
-			r.inspect(b)
+			if key, ok := r.senderOf(b); ok {
+				r.inspect(key)
+			}
+		case key := <-r.initiators:
+			r.inspect(key)
 		case <-r.wake:
 			r.handleEvents()
 		case <-timer.C:
@@ -269,11 +286,7 @@ func (r *retrier) beginAll(wanted, begun map[trust.ExchangeKey]bool) {
 
 // inspect handles an incoming initiation. If the peer has a usable session, inspect rekeys from this side once the peer's
 // initiations stay unanswered. Otherwise it adds an attempt, which gives the peer time to finish before this side initiates.
-func (r *retrier) inspect(initiation []byte) {
-	key, ok := r.dev.initiator(initiation)
-	if !ok {
-		return
-	}
+func (r *retrier) inspect(key trust.ExchangeKey) {
 	latest, err := r.dev.lastHandshakes()
 	if err != nil {
 		return

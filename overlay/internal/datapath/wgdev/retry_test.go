@@ -17,10 +17,9 @@ type silent struct {
 func (d *silent) lastHandshakes() (func(trust.ExchangeKey) (time.Time, bool), error) {
 	return func(trust.ExchangeKey) (time.Time, bool) { return d.last, true }, nil
 }
-func (d *silent) initiate(_ trust.ExchangeKey, restart bool) bool   { d.starts <- restart; return true }
-func (d *silent) initiator([]byte) (key trust.ExchangeKey, ok bool) { return key, true }
-func (d *silent) rekey(trust.ExchangeKey)                           {}
-func (d *silent) recreate(trust.ExchangeKey)                        {}
+func (d *silent) initiate(_ trust.ExchangeKey, restart bool) bool { d.starts <- restart; return true }
+func (d *silent) rekey(trust.ExchangeKey)                         {}
+func (d *silent) recreate(trust.ExchangeKey)                      {}
 
 // TestHandshakeIsTriedAgainSoonAlsoAfterTheClockWasSetBack, when the one before
 // is in the future. One that made a session which is still good is left alone.

@@ -12,6 +12,7 @@ import (
 	"golang.zx2c4.com/wireguard/tun"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/netstack"
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/wgfast"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/engine"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/meshtypes"
@@ -65,6 +66,10 @@ func openUserspace(c Config, t tun.Device, stack *netstack.Stack, mtu int, newDr
 		d.tun.started = make(chan struct{})
 	}
 	d.retrier = newRetrier(d, d.table.Load().own)
+	c.onInitiation = func(from wgfast.Key) { d.retrier.onInitiationFrom(trust.ExchangeKey(from)) }
+	if c.UseWireGuardGo { // It does not report the sender of an initiation, so the retrier decrypts the message again.
+		d.retrier.senderOf = func(b []byte) (trust.ExchangeKey, bool) { return initiationSender(c.PrivateKey, b) }
+	}
 	d.bind = newHandshakeObserver(c.Bind, d.retrier)
 	var err error
 	if d.driver, err = newDriver(c, d.tun, d.bind); err != nil {
@@ -197,13 +202,12 @@ func (d *userspace) driverStats() map[trust.ExchangeKey]PeerStats {
 	return out
 }
 
-// The next five methods implement handshaker, through which the retrier starts and watches handshakes.
+// The next four methods implement handshaker, through which the retrier starts and watches handshakes.
 
 func (d *userspace) lastHandshakes() (func(trust.ExchangeKey) (time.Time, bool), error) {
 	return d.driver.LastHandshakes()
 }
 
-func (d *userspace) initiator(b []byte) (trust.ExchangeKey, bool) { return d.driver.Initiator(b) }
 func (d *userspace) initiate(key trust.ExchangeKey, restart bool) bool {
 	return d.driver.Initiate(key, restart)
 }

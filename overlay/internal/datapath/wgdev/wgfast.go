@@ -1,7 +1,6 @@
 package wgdev
 
 import (
-	"crypto/ecdh"
 	"io"
 	"net/netip"
 	"time"
@@ -20,7 +19,6 @@ type fast struct {
 	dev      *wgfast.Device
 	bind     conn.Bind
 	endpoint func(trust.GatewayID) string
-	private  *ecdh.PrivateKey
 }
 
 func newFast(c Config, t tun.Device, bind conn.Bind) (Driver, error) {
@@ -28,12 +26,13 @@ func newFast(c Config, t tun.Device, bind conn.Bind) (Driver, error) {
 	dev, err := wgfast.New(wgfast.Config{
 		Interface: t, Bind: bind, Compact: c.Kind == meshtypes.DeviceNetstack && c.ShortBuffers, Private: wgfast.Key(c.PrivateKey.Bytes()),
 		Offload: c.Offload, Egress: c.Egress, NoRoute: c.NoRoute, Now: c.Now, AES: c.AES,
-		OnError: func(what string, err error) { log.Errorf("%s: %v", what, err) },
+		OnInitiation: c.onInitiation,
+		OnError:      func(what string, err error) { log.Errorf("%s: %v", what, err) },
 	})
 	if err != nil {
 		return nil, err
 	}
-	return &fast{dev, bind, c.EndpointText, c.PrivateKey}, nil
+	return &fast{dev, bind, c.EndpointText}, nil
 }
 
 func (f *fast) Up() error               { return f.dev.Up() }
@@ -70,16 +69,12 @@ func (f *fast) set(changes engine.Changes) error {
 	return nil
 }
 
-func (f *fast) Initiator(b []byte) (trust.ExchangeKey, bool) { return initiationSender(f.private, b) }
-
 func (f *fast) Stats(report func(trust.ExchangeKey, uint64, uint64, time.Time)) error {
 	return f.dev.Counters(func(key wgfast.Key, rx, tx uint64, at time.Time) { report(trust.ExchangeKey(key), rx, tx, at) })
 }
 
 func (f *fast) LastHandshakes() (func(trust.ExchangeKey) (time.Time, bool), error) {
-	last := make(map[trust.ExchangeKey]time.Time)
-	err := f.Stats(func(key trust.ExchangeKey, _, _ uint64, at time.Time) { last[key] = at })
-	return func(key trust.ExchangeKey) (time.Time, bool) { at, ok := last[key]; return at, ok }, err
+	return func(key trust.ExchangeKey) (time.Time, bool) { return f.dev.LastHandshake(wgfast.Key(key)) }, nil
 }
 
 func (f *fast) states() (map[trust.ExchangeKey]*peerState, error) {

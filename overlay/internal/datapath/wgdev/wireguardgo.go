@@ -2,7 +2,6 @@ package wgdev
 
 import (
 	"bytes"
-	"crypto/ecdh"
 	"fmt"
 	"io"
 	"time"
@@ -20,7 +19,6 @@ type wireguardGo struct {
 	dev      *device.Device
 	tun      *interceptTUN
 	endpoint func(trust.GatewayID) string
-	private  *ecdh.PrivateKey
 	bubble   bool // the device runs in a testing/synctest bubble
 }
 
@@ -30,7 +28,6 @@ func newWireGuardGo(c Config, t tun.Device, bind conn.Bind) (Driver, error) {
 		tun:      wrapped,
 		dev:      device.NewDevice(wrapped, bind, newLogger(c.Logger)),
 		endpoint: c.EndpointText,
-		private:  c.PrivateKey,
 		bubble:   c.Bubble,
 	}
 	l.dev.DisableSomeRoamingForBrokenMobileSemantics() // Peers keep their virtual endpoints.
@@ -75,10 +72,6 @@ func (l *wireguardGo) setInBubble(changes engine.Changes) error {
 		}
 	}
 	return nil
-}
-
-func (l *wireguardGo) Initiator(b []byte) (trust.ExchangeKey, bool) {
-	return initiationSender(l.private, b)
 }
 
 func (l *wireguardGo) Stats(report func(trust.ExchangeKey, uint64, uint64, time.Time)) error {

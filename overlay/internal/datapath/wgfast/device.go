@@ -42,6 +42,9 @@ type Config struct {
 	OnError func(operation string, err error)
 	// NoRoute is called with a destination that is in no peer's allowed IPs. It must not block, and may be nil.
 	NoRoute func(netip.Addr)
+	// OnInitiation is called with the sender of each authentic initiation, also if the device refuses the initiation as a
+	// replay. A sender that is not a peer is reported too, and is not authenticated. OnInitiation must not block, and may be nil.
+	OnInitiation func(Key)
 	// Now is the wall clock for the timestamps of handshake initiations; nil means time.Now.
 	Now func() time.Time
 }
@@ -60,6 +63,7 @@ type Device struct {
 	bind          conn.Bind
 	onError       func(string, error)
 	noRoute       func(netip.Addr)
+	onInitiation  func(Key)
 	started       time.Time // the origin of the monotonic clock; see now
 	wallClock     func() time.Time
 	maxPacketSize int // the size of the largest packet that the interface returns
@@ -74,6 +78,7 @@ type Device struct {
 	allowedIPs allowedIPs
 	sender     *sender
 
+	window         handshakeWindow         // bounds the handshakes that this device has initiated
 	handshakeQueue chan queuedHandshake    // from the receivers to the handshake workers
 	underLoadUntil atomic.Int64            // on the monotonic clock of the device
 	limiter        ratelimiter.Ratelimiter // limits the handshake messages of each IP address under load
@@ -120,6 +125,7 @@ func New(c Config) (*Device, error) {
 		bind:           c.Bind,
 		onError:        c.OnError,
 		noRoute:        c.NoRoute,
+		onInitiation:   c.OnInitiation,
 		started:        time.Now(),
 		wallClock:      c.Now,
 		indices:        indexTable{entries: make(map[uint32]indexEntry)},
@@ -158,6 +164,12 @@ func (d *Device) now() time.Duration { return time.Since(d.started) + 1 }
 func (d *Device) reportError(operation string, err error) {
 	if d.onError != nil && !d.closing.Load() {
 		d.onError(operation, err)
+	}
+}
+
+func (d *Device) reportInitiation(from Key) {
+	if d.onInitiation != nil {
+		d.onInitiation(from)
 	}
 }
 

@@ -237,11 +237,11 @@ func idleCost(t testing.TB, d *Device) uint64 {
 	t.Helper()
 	keys := make([]Key, idlePeers)
 	for i := range keys {
-		k, err := publicOf(&Key{1: byte(i), 2: byte(i >> 8), 7: 200, 31: 65})
+		id, err := newIdentity(Key{1: byte(i), 2: byte(i >> 8), 7: 200, 31: 65})
 		if err != nil {
 			t.Fatal(err)
 		}
-		keys[i] = k
+		keys[i] = id.public
 	}
 	before := liveHeap()
 	for i, k := range keys {

@@ -1,6 +1,7 @@
 package wgfast
 
 import (
+	"crypto/ecdh"
 	"encoding/binary"
 	"errors"
 
@@ -18,11 +19,17 @@ import (
 // Both sides must mix the same values into their symmetricState in the same order, which the paper prescribes.
 
 // identity is the static key pair of this device.
-type identity struct{ private, public Key }
+type identity struct {
+	private *ecdh.PrivateKey
+	public  Key
+}
 
 func newIdentity(private Key) (identity, error) {
-	public, err := publicOf(&private)
-	return identity{private, public}, err
+	key, err := ecdh.X25519().NewPrivateKey(private[:])
+	if err != nil {
+		return identity{}, err
+	}
+	return identity{key, Key(key.PublicKey().Bytes())}, nil
 }
 
 // peerKeys are the long-term keys for the handshakes with a peer.
@@ -34,7 +41,7 @@ type peerKeys struct {
 
 // precompute returns the long-term keys for a peer. It fails for a public key of low order.
 func (id *identity) precompute(public, preshared Key) (peerKeys, error) {
-	shared, err := dh(&id.private, public[:])
+	shared, err := dh(id.private, public[:])
 	return peerKeys{public, shared, preshared}, err
 }
 
@@ -62,22 +69,23 @@ func deriveTransportKeys(chainingKey *Key, initiator bool) transportKeys {
 // initiatorState is the handshake state that the initiator keeps until the response arrives.
 type initiatorState struct {
 	state     symmetricState
-	ephemeral Key    // the ephemeral private key
+	ephemeral *ecdh.PrivateKey
 	sender    uint32 // the sender index of the initiation
 }
 
 func (h *initiatorState) erase() {
 	h.state.erase()
-	h.ephemeral = Key{}
+	h.ephemeral = nil
 }
 
 // createInitiation returns a handshake initiation, in which the MACs are still zero (paper, section 5.4.2). sender is
 // this device's index for the handshake.
 func (id *identity) createInitiation(peer *peerKeys, sender uint32, now tai64n.Timestamp) ([]byte, *initiatorState, error) {
-	private, public, err := newEphemeral()
+	private, err := newEphemeral()
 	if err != nil {
 		return nil, nil, err
 	}
+	public := Key(private.PublicKey().Bytes())
 	h := &initiatorState{state: newSymmetricState(&peer.public), ephemeral: private, sender: sender}
 	b := make([]byte, 0, initiationSize)
 	b = append(b, typeInitiation, 0, 0, 0)
@@ -86,7 +94,7 @@ func (id *identity) createInitiation(peer *peerKeys, sender uint32, now tai64n.T
 	h.state.mixKey(public[:])
 	h.state.mixHash(public[:])
 	// The DH of our ephemeral key and the peer's static key encrypts our static public key.
-	shared, err := dh(&private, peer.public[:])
+	shared, err := dh(private, peer.public[:])
 	if err != nil {
 		return nil, nil, err
 	}
@@ -118,7 +126,7 @@ func (id *identity) consumeInitiation(b []byte) (*responderState, bool) {
 	}
 	h.state.mixKey(h.ephemeral[:])
 	h.state.mixHash(h.ephemeral[:])
-	shared, err := dh(&id.private, h.ephemeral[:])
+	shared, err := dh(id.private, h.ephemeral[:])
 	if err != nil {
 		return nil, false
 	}
@@ -145,10 +153,11 @@ func (h *responderState) authenticate(peer *peerKeys) (timestamp tai64n.Timestam
 // createResponse returns the handshake response, in which the MACs are still zero, and the transport keys (paper,
 // section 5.4.3). sender is this device's index for the session.
 func (h *responderState) createResponse(peer *peerKeys, sender uint32) ([]byte, transportKeys, error) {
-	private, public, err := newEphemeral()
+	private, err := newEphemeral()
 	if err != nil {
 		return nil, transportKeys{}, err
 	}
+	public := Key(private.PublicKey().Bytes())
 	b := make([]byte, 0, responseSize)
 	b = append(b, typeResponse, 0, 0, 0)
 	b = binary.LittleEndian.AppendUint32(b, sender)
@@ -160,7 +169,7 @@ func (h *responderState) createResponse(peer *peerKeys, sender uint32) ([]byte, 
 	s.mixHash(public[:])
 	// Mix in the DH of our ephemeral key with each of the initiator's two keys.
 	for _, theirs := range []*Key{&h.ephemeral, &peer.public} {
-		shared, err := dh(&private, theirs[:])
+		shared, err := dh(private, theirs[:])
 		if err != nil {
 			return nil, transportKeys{}, err
 		}
@@ -183,7 +192,7 @@ func (h *initiatorState) consumeResponse(id *identity, peer *peerKeys, b []byte)
 	s.mixKey(ephemeral)
 	s.mixHash(ephemeral)
 	// Mix in the DH of the responder's ephemeral key with each of our two keys.
-	for _, ours := range []*Key{&h.ephemeral, &id.private} {
+	for _, ours := range []*ecdh.PrivateKey{h.ephemeral, id.private} {
 		shared, err := dh(ours, ephemeral)
 		if err != nil {
 			return transportKeys{}, err

@@ -99,7 +99,11 @@ func (d *Device) handleHandshake(b []byte) bool {
 		return false
 	}
 	p := d.configuredPeer(handshake.public)
-	return p != nil && p.handleInitiation(handshake, len(b))
+	if p == nil {
+		d.reportInitiation(handshake.public)
+		return false
+	}
+	return p.handleInitiation(handshake, len(b))
 }
 
 // admitUnderLoad reports whether a message may be processed under load. A sender without a valid cookie gets a

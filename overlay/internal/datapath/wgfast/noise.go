@@ -1,13 +1,13 @@
 package wgfast
 
 import (
+	"crypto/ecdh"
 	"crypto/hmac"
 	"crypto/rand"
 	"hash"
 
 	"golang.org/x/crypto/blake2s"
 	"golang.org/x/crypto/chacha20poly1305"
-	"golang.org/x/crypto/curve25519"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/chachapoly"
 )
@@ -138,21 +138,21 @@ type aead interface {
 }
 
 // newEphemeral makes an ephemeral key pair.
-func newEphemeral() (private, public Key, err error) {
-	_, _ = rand.Read(private[:]) // never fails
-	public, err = publicOf(&private)
-	return private, public, err
+func newEphemeral() (*ecdh.PrivateKey, error) {
+	var secret Key
+	defer clear(secret[:])
+	_, _ = rand.Read(secret[:]) // never fails
+	return ecdh.X25519().NewPrivateKey(secret[:])
 }
 
-func publicOf(private *Key) (public Key, err error) {
-	b, err := curve25519.X25519(private[:], curve25519.Basepoint)
-	copy(public[:], b)
-	return public, err
-}
-
-// dh is DH of the paper. It refuses public keys of low order, whose result is predictable.
-func dh(private *Key, public []byte) (shared Key, err error) {
-	b, err := curve25519.X25519(private[:], public)
+// dh is DH of the paper. It refuses public keys of low order, whose result is predictable. The private key is parsed
+// already, because parsing derives the public key, which costs as much as DH itself.
+func dh(private *ecdh.PrivateKey, public []byte) (shared Key, err error) {
+	remote, err := ecdh.X25519().NewPublicKey(public)
+	if err != nil {
+		return shared, err
+	}
+	b, err := private.ECDH(remote)
 	copy(shared[:], b)
 	clear(b)
 	return shared, err

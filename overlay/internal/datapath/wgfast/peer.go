@@ -55,6 +55,7 @@ type Peer struct {
 
 // sendInitiation starts a handshake, unless a handshake message was sent within rekeyTimeout (paper, section 6.1).
 // retransmission is false if there is a new reason for a handshake, which restarts the count of retransmissions.
+// A new handshake may have to wait for room in the handshakeWindow.
 func (p *Peer) sendInitiation(retransmission bool) {
 	d := p.device
 	p.mu.Lock()
@@ -64,6 +65,11 @@ func (p *Peer) sendInitiation(retransmission bool) {
 	now := d.now()
 	sentRecently := p.hasSent && now-p.lastSent < rekeyTimeout
 	if p.removed || !d.running.Load() || sentRecently {
+		p.mu.Unlock()
+		return
+	}
+	isNew := p.handshake == nil && !retransmission
+	if isNew && !d.window.enter(p) {
 		p.mu.Unlock()
 		return
 	}
@@ -102,6 +108,9 @@ func (p *Peer) handleInitiation(handshake *responderState, size int) bool {
 	d := p.device
 	p.mu.Lock()
 	timestamp, ok := handshake.authenticate(&p.keys)
+	if ok {
+		d.reportInitiation(handshake.public)
+	}
 	now := d.now()
 	replayed := !timestamp.After(p.lastTimestamp)
 	tooSoon := p.hasAccepted && now-p.lastAccepted <= minInitiationInterval
@@ -220,6 +229,7 @@ func (p *Peer) handshakeCompleted() {
 	p.mu.Lock()
 	p.retransmissions = 0
 	p.mu.Unlock()
+	p.device.window.leave(p)
 }
 
 // restart stops sending under all sessions, and starts a handshake.
@@ -263,6 +273,7 @@ func (p *Peer) stop() {
 	p.device.sender.remove(p)
 	p.timers.stop()
 	p.erase()
+	p.device.window.leave(p)
 }
 
 // setTimer sets one of the peer's timers to expire after a delay.

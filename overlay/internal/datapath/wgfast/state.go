@@ -71,7 +71,7 @@ func (d *Device) WriteState(w io.Writer) error {
 		return err
 	}
 	var b bytes.Buffer
-	fmt.Fprintf(&b, "private_key=%x\n", d.identity.private)
+	fmt.Fprintf(&b, "private_key=%x\n", d.identity.private.Bytes())
 	d.mu.Lock()
 	if d.port != 0 {
 		fmt.Fprintf(&b, "listen_port=%d\n", d.port)
