@@ -46,6 +46,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/reconcile"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/uplink"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/budget"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/fdset"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
@@ -73,6 +74,7 @@ type Mesh struct {
 	registry        *peers.Registry        // db.Registry, the verified records of all members
 	saver           state.Saver            // writes changed state to the store in the background
 	activity        *loop.Activity         // knows whether the gateway is idle, so that polling loops can slow down
+	control         *budget.Budget         // the budget of the control traffic, which follows the delay of the uplink and the CPU
 	port            *link.Port             // the UDP port, which WireGuard, probes, gossip and streams share
 	prober          *path.Prober           // validates the paths to each peer, and chooses one
 	peers           *peers.Table           // the endpoint and the liveness of each peer
@@ -175,6 +177,7 @@ func (m *Mesh) start() {
 	}{
 		{"port", m.port.Run},
 		{"paths", m.prober.Run},
+		{"overload", m.watchOverload},
 		{"streams", m.streams.Run},
 		{"gossip", m.gossip.Run},
 		{"host", m.host.Run},
@@ -304,6 +307,12 @@ func (m *Mesh) closeDataPath(takeover bool) error {
 		kernel.KeepInterface()
 	}
 	return errors.Join(m.device.Close(), m.host.Detach(), m.port.Close())
+}
+
+// watchOverload keeps the warning about an overload current, until ctx ends.
+func (m *Mesh) watchOverload(ctx context.Context) error {
+	m.control.Watch(ctx, func(text string) { m.report.Warn(check.Overloaded, text) })
+	return nil
 }
 
 // watchDevice ends the mesh if the device ends, as when another process deletes the interface.

@@ -19,6 +19,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/announce"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/failover"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/budget"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
@@ -74,6 +75,7 @@ func newMesh(ctx context.Context, cfg Config) *Mesh {
 		finished: make(chan struct{}),
 		lans:     new(router.LANs),
 		activity: loop.NewActivity(),
+		control:  budget.New(),
 	}
 	m.trust = Trust{m}
 	m.settings.Store(new(SettingsOf(m.cfg)))

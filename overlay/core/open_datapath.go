@@ -154,6 +154,7 @@ func (m *Mesh) openDevice(configured <-chan struct{}) (wgdev.Device, error) {
 		EndpointText:   m.port.EndpointText,
 		UseWireGuardGo: m.cfg.Datapath == DatapathWireGuardGo,
 		AES:            m.acceptsAES(),
+		Control:        m.control,
 		NoRoute:        m.unrouted.Report,
 		Logger:         m.report.Log,
 	}

@@ -147,6 +147,7 @@ func (m *Mesh) buildAnnouncement(e events, last lastRun) {
 func (m *Mesh) buildReplication(e events, last lastRun) {
 	m.introducer = introduce.New(introduce.Config{
 		Self:           m.self,
+		Control:        m.control,
 		Report:         m.report,
 		Activity:       m.activity,
 		Registry:       m.registry,
@@ -318,6 +319,7 @@ func (m *Mesh) buildSessionServices() {
 		Peers:    m.peers,
 		API:      m.api,
 		Device:   m.presharer(),
+		Control:  m.control,
 	})
 	m.shaping = shaping.New(shaping.Config{
 		Report:   m.report,
@@ -335,6 +337,7 @@ func (m *Mesh) buildSessionServices() {
 		Device:      m.device,
 		Prober:      m.prober,
 		Keys:        m.psk,
+		Control:     m.control,
 	})
 }
 

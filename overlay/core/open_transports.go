@@ -58,6 +58,7 @@ func (m *Mesh) buildPeers(e events) (err error) {
 		Leaf:         m.self.Certificate().Leaf,
 		AwaitUse:     m.port.AwaitUse,
 		Untranslated: e.untranslated,
+		Control:      m.control,
 		Logger:       m.report.Log,
 	})
 	m.prober.SetRules(m.cfg.Paths)
@@ -102,6 +103,7 @@ func (m *Mesh) buildGossip(e events) (err error) {
 		Crowd:     crowd,
 		Monitored: crowd.Monitored,
 		Activity:  m.activity,
+		Control:   m.control,
 		Send:      e.SendGossip,
 		Open:      e.openGossipStream,
 		OnUser:    e.gossipReceived,

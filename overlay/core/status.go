@@ -82,6 +82,7 @@ func (m *Mesh) addCounters(s *Status) {
 		"datapath": wgdev.Drops(m.device),
 		"stream":   m.streams.Counters(),
 		"gossip":   m.gossip.Counters(),
+		"budget":   m.control.Counters(),
 	}
 	for component, counters := range byComponent {
 		for name, value := range counters {

@@ -75,7 +75,10 @@ func (e events) RecordAccepted(r *record.Record, from peers.Source) {
 	} else {
 		m.saver.Stale.Fire() // a crash may lose the change
 	}
-	m.broadcaster.ForwardRecord(r, from)
+	catchesUp := from == peers.FromAntiEntropy && !m.antiEntropy.Synced() // the first exchange fetches what all peers have
+	if !catchesUp {
+		m.broadcaster.ForwardRecord(r, from)
+	}
 }
 
 func (e events) LeafAccepted(r *record.Record) { e.m.leaves.LeafAccepted(r) }

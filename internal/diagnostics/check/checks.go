@@ -329,6 +329,11 @@ var (
 		cause: "A peer answers probes, but no WireGuard handshake completes.",
 		fix:   "Look for a firewall that drops WireGuard. A relay with `relayTLS` avoids that firewall.",
 	})
+	Overloaded = declare(peerSubject, Check{
+		name:  "overloaded",
+		cause: "The uplink or the CPU delays this gateway by more than half a second. The gateway sends less, and finds failures later.",
+		fix:   "Give meshd more CPU time, or [limit the rate](queueing.md) to that of the uplink.",
+	})
 	UplinkDown = declare(peerSubject, Check{
 		name:  "uplink-down",
 		cause: "An uplink has no carrier, address or default route, or its router does not answer.",

@@ -23,6 +23,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/wgfast"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/engine"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/budget"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/fdset"
 	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
@@ -164,6 +165,8 @@ type Config struct {
 	NoRoute func(netip.Addr)
 	// Now is the clock for the timestamps of wgfast's handshakes; see wgfast.Config.Now. The other drivers read the system clock.
 	Now func() time.Time
+	// Control is the budget for the retries of handshakes. It may be nil.
+	Control *budget.Budget
 	// Logger receives log messages; nil discards them.
 	Logger *slog.Logger
 

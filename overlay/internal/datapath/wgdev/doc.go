@@ -31,7 +31,7 @@
 // # Handshakes
 //
 // A handshake that [Device.Restart] or [Device.Initiate] requested, or that a packet without a session
-// triggered, is retried after 1 s or 1.7 s, up to three times, before WireGuard's own timers take
+// triggered, is retried up to three times, after 1 s or 1.7 s and then with backoff, before WireGuard's own timers take
 // over. The two sides use different delays, so that handshakes that collided do not collide again. A
 // usable session is left alone.
 //

@@ -136,7 +136,7 @@ func newKernel(c Config, client kernelClient, mtu int, found bool) (_ *kernel, e
 		applied:   make(chan struct{}, 1), closing: make(chan struct{}), done: make(chan struct{}),
 	}
 	d.table.Store(&table{own: trust.ExchangeKey(c.PrivateKey.PublicKey().Bytes())})
-	d.retrier = newRetrier(d, d.table.Load().own)
+	d.retrier = newRetrier(d, d.table.Load().own, c.Control)
 	d.running.Go(func() { d.retrier.run(d.closing) }) // both end in Close
 	d.running.Go(d.run)
 	return d, nil

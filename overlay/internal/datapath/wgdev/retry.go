@@ -11,6 +11,7 @@ import (
 	"golang.zx2c4.com/wireguard/device"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/budget"
 )
 
 // Timers of WireGuard (whitepaper, section 6.1).
@@ -21,7 +22,8 @@ const (
 
 // These are the delays between retries of a handshake. WireGuard itself waits 5 s (RekeyTimeout) on both sides, so two
 // handshakes that have collided would collide again. The two sides therefore use different delays here. Both delays
-// exceed the longest RTT on earth by cable and satellite, 0.7 s.
+// exceed the longest RTT on earth by cable and satellite, 0.7 s. A retry discards the handshake before it, so each
+// further delay is half as long again, and the slack of an overloaded gateway is added.
 const (
 	firstRetry  = time.Second             // of the side with the smaller public key
 	secondRetry = 1700 * time.Millisecond // of the other side
@@ -53,9 +55,10 @@ const (
 // The retrier works in a goroutine of its own. Its callers must not wait for the device, because the device may be
 // waiting for them. So request and the on… methods only record an event, and run handles the event.
 type retrier struct {
-	dev  handshaker
-	own  trust.ExchangeKey
-	wake chan struct{} // capacity 1; signals an entry in the four maps under mu
+	dev     handshaker
+	own     trust.ExchangeKey
+	control *budget.Budget
+	wake    chan struct{} // capacity 1; signals an entry in the four maps under mu
 	// initiators has the senders of the incoming initiations to inspect. arrived has the initiations whose sender senderOf
 	// has yet to find. When a channel is full, initiations are dropped; the peer retransmits.
 	initiators chan trust.ExchangeKey
@@ -105,9 +108,10 @@ type attempt struct {
 	peerInitiates bool // the peer is initiating too
 }
 
-func newRetrier(dev handshaker, own trust.ExchangeKey) *retrier {
+func newRetrier(dev handshaker, own trust.ExchangeKey, control *budget.Budget) *retrier {
 	return &retrier{
 		dev:        dev,
+		control:    control,
 		own:        own,
 		wake:       make(chan struct{}, 1),
 		initiators: make(chan trust.ExchangeKey, maxArrived),
@@ -381,8 +385,12 @@ func (r *retrier) retry(now time.Time) {
 			}
 			continue
 		}
+		if !r.control.Allow(budget.Urgent, initiationSize+responseSize) {
+			a.due = now.Add(budget.Retry)
+			continue
+		}
 		a.retries++
-		a.due = now.Add(r.retryDelay(key))
+		a.due = now.Add(r.backoff(key, a.retries))
 		r.dev.initiate(key, true) // Only a restart makes WireGuard send another initiation within 5 s.
 	}
 }
@@ -395,9 +403,18 @@ func ascending[V any](m map[trust.ExchangeKey]V) []trust.ExchangeKey {
 // retryDelay returns how long to wait for a handshake with a peer. The two sides get different delays.
 func (r *retrier) retryDelay(key trust.ExchangeKey) time.Duration {
 	if bytes.Compare(r.own[:], key[:]) < 0 {
-		return r.first
+		return r.first + r.control.Slack()
 	}
-	return r.second
+	return r.second + r.control.Slack()
+}
+
+// backoff returns how long to wait after a number of retries. No retry follows the last, so its wait does not grow.
+func (r *retrier) backoff(key trust.ExchangeKey, retries int) time.Duration {
+	delay := r.retryDelay(key)
+	for range retries % maxRetries {
+		delay += delay / 2
+	}
+	return delay
 }
 
 // next returns when the first attempt is due. It reports false if there is no attempt.

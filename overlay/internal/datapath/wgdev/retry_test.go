@@ -36,7 +36,7 @@ func TestHandshakeIsTriedAgainSoonAlsoAfterTheClockWasSetBack(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				d := &silent{last: time.Now().Add(-tt.age), starts: make(chan bool, 10)}
-				s := newRetrier(d, trust.ExchangeKey{})
+				s := newRetrier(d, trust.ExchangeKey{}, nil)
 				closing, ended := make(chan struct{}), make(chan struct{})
 				go func() { s.run(closing); close(ended) }()
 				s.onInitiationSent(trust.ExchangeKey{1})
@@ -65,7 +65,7 @@ func TestRetriesStartOverWhenTheCauseOfFailureMayHaveEnded(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				d := &silent{last: time.Now(), starts: make(chan bool, 10)}
-				r := newRetrier(d, trust.ExchangeKey{})
+				r := newRetrier(d, trust.ExchangeKey{}, nil)
 				closing := make(chan struct{})
 				defer close(closing)
 				go r.run(closing)

@@ -191,8 +191,8 @@ func testLostInitiation(w *bubble) {
 				w.t.Fatalf("message %d is %v, want an initiation", i, sent[i])
 			}
 		}
-		for i := range maxRetries {
-			w.mustTake("one of the first retries", sent[i+1].At.Sub(sent[i].At), tt.wait, tt.wait)
+		for i, wait := range [maxRetries]time.Duration{tt.wait, tt.wait * 3 / 2, tt.wait * 9 / 4} {
+			w.mustTake("one of the first retries", sent[i+1].At.Sub(sent[i].At), wait, wait)
 		}
 		for i := maxRetries; i < 5; i++ {
 			w.mustTake("a later retry", sent[i+1].At.Sub(sent[i].At), rekeyTimeout, rekeyTimeout+rekeyJitter)

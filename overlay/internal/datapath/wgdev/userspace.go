@@ -65,7 +65,7 @@ func openUserspace(c Config, t tun.Device, stack *netstack.Stack, mtu int, newDr
 	if c.Start != nil {
 		d.tun.started = make(chan struct{})
 	}
-	d.retrier = newRetrier(d, d.table.Load().own)
+	d.retrier = newRetrier(d, d.table.Load().own, c.Control)
 	c.onInitiation = func(from wgfast.Key) { d.retrier.onInitiationFrom(trust.ExchangeKey(from)) }
 	if c.UseWireGuardGo { // It does not report the sender of an initiation, so the retrier decrypts the message again.
 		d.retrier.senderOf = func(b []byte) (trust.ExchangeKey, bool) { return initiationSender(c.PrivateKey, b) }

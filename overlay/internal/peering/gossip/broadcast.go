@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/budget"
 )
 
 // runBroadcasts sends the queued broadcasts to a few random members in every round, until ctx ends.
@@ -32,7 +33,9 @@ func (g *Gossip) runBroadcasts(ctx context.Context) {
 			return
 		}
 		for _, id := range g.draw(g.cfg.Tuning.GossipNodes) {
-			g.sendBroadcasts(id)
+			if g.queue.len() > 0 && g.cfg.Control.Allow(budget.Gossip, MaxPacket) {
+				g.sendBroadcasts(id)
+			}
 		}
 	}
 }

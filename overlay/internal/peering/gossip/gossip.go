@@ -17,6 +17,7 @@ import (
 	"github.com/hashicorp/memberlist"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/budget"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 )
 
@@ -70,6 +71,8 @@ type Config struct {
 	Monitored func(peer trust.GatewayID) bool
 	// Activity slows memberlist down on an idle gateway of a small mesh. It may be nil.
 	Activity *loop.Activity
+	// Control limits the rate of broadcasts. It may be nil.
+	Control *budget.Budget
 	// OnUser gets the messages that peers broadcast, one at a time, each with the peer that forwarded the message.
 	// OnUser may keep b. It may be nil.
 	OnUser func(peer trust.GatewayID, b []byte)

@@ -22,6 +22,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/path"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/budget"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
@@ -47,6 +48,7 @@ type Config struct {
 	Report      *telemetry.Reporter
 	Registry    peers.Reader
 	Revocations Revocations
+	Control     *budget.Budget // may be nil
 	Device      interface {
 		Stats() map[trust.ExchangeKey]wgdev.PeerStats
 	} // wgdev.Device
@@ -229,6 +231,9 @@ func (m *Monitor) check(id trust.GatewayID, stats map[trust.ExchangeKey]wgdev.Pe
 		m.used[id] = now // the device has sent more, so the peer stays watched
 	}
 	s.path = p.Via
+	if m.cfg.Control.Overloaded() { // the missing answers may wait in this gateway's own queues
+		s.restartTimers()
+	}
 	v := s.observe(st, now)
 	m.mu.Unlock()
 

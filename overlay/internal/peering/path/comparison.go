@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/budget"
 )
 
 // A path that carries traffic is compared with its alternatives if the path loses probes, or if a relay might be
@@ -27,6 +28,14 @@ const (
 	comparisonProbes = 80
 	comparisonGap    = 150 * time.Millisecond
 	comparisonMargin = 2 * time.Second
+	// maxComparisons is the number of comparisons that may run at a time.
+	maxComparisons = 4
+	// lightRate is the traffic, in bytes a second, below which a comparison would send more than the hosts do. Many peers
+	// may see the same short loss, and would then all probe one gateway. A path with light traffic is therefore compared
+	// only after it has seemed bad for lightPatience, and with lightGap between the probes.
+	lightRate     = 2 << 10
+	lightPatience = 15 * time.Second
+	lightGap      = 450 * time.Millisecond
 	// longProbeSize fits into IPv6's minimum MTU, also through a relay.
 	longProbeSize = 1024
 
@@ -60,6 +69,8 @@ type comparison struct {
 	round     int       // probes sent to each address so far
 	probeSize int       // in bytes
 	series    []probeSeries
+
+	badSince time.Time // since when the selected path has seemed worth a comparison; zero if it does not
 
 	ended     time.Time     // when the last comparison ended
 	loss      float64       // loss of the selected path at that time
@@ -104,7 +115,13 @@ func (p *Prober) Active(id trust.GatewayID, rate float64) {
 		if tooLittleForMetered || tooLittleForLeaf {
 			return
 		}
+		if !pe.isActive(now) {
+			pe.comparison.badSince = time.Time{}
+		}
 		pe.lastActive = now
+		if rate >= lightRate {
+			pe.lastHeavy = now
+		}
 		p.lastActive = now
 		if rate >= loadedRate {
 			pe.lastLoaded = now
@@ -112,11 +129,32 @@ func (p *Prober) Active(id trust.GatewayID, rate float64) {
 		if a.burstLeft == 0 {
 			a.due = earliest(a.due, a.lastReply.Add(p.pathInterval()/activeFactor))
 		}
-		if pe.worthComparing(now) {
-			pe.beginComparison(now)
-		}
+		pe.considerComparison(now)
 	})
 }
+
+// considerComparison starts a comparison if the selected path seems bad, and the traffic justifies the probes.
+func (pe *peer) considerComparison(now time.Time) {
+	c := &pe.comparison
+	if !pe.worthComparing(now) {
+		c.badSince = time.Time{}
+		return
+	}
+	c.badSince = earliestSet(c.badSince, now)
+	patient := pe.isLight(now) && now.Sub(c.badSince) < lightPatience
+	if !patient && pe.prober.mayCompare() {
+		pe.beginComparison(now)
+	}
+}
+
+// mayCompare reports whether another comparison may begin. Congestion at this gateway affects all paths alike.
+func (p *Prober) mayCompare() bool {
+	p.comparing = slices.DeleteFunc(p.comparing, func(pe *peer) bool { return pe.removed || !pe.comparison.running })
+	return len(p.comparing) < maxComparisons && p.slack == 0
+}
+
+// isLight reports whether the recent traffic was below lightRate.
+func (pe *peer) isLight(now time.Time) bool { return now.Sub(pe.lastHeavy) >= activeFor }
 
 // isActive reports whether hosts have recently exchanged traffic with the peer.
 func (pe *peer) isActive(now time.Time) bool { return now.Sub(pe.lastActive) < activeFor }
@@ -175,6 +213,7 @@ func (pe *peer) comparisonSize() (size int) {
 // beginComparison starts a comparison. The first probes wait for comparisonMargin, so that relayed paths can be found.
 func (pe *peer) beginComparison(now time.Time) {
 	pe.prober.counters.Comparisons++
+	pe.prober.comparing = append(pe.prober.comparing, pe)
 	c := &pe.comparison
 	c.running = true
 	c.round = 0
@@ -197,6 +236,9 @@ func (pe *peer) comparisonStep(now time.Time) (probes []*pendingProbe) {
 		}
 		*c = comparison{}
 		return nil
+	case !c.running && !pe.prober.mayCompare():
+		c.due = now.Add(comparisonMargin)
+		return nil
 	case !c.running: // concludeComparison has scheduled this comparison, because a path is slow or lossy.
 		pe.beginComparison(now)
 		return nil
@@ -206,11 +248,18 @@ func (pe *peer) comparisonStep(now time.Time) (probes []*pendingProbe) {
 	case c.round == 0:
 		c.series = pe.newProbeSeries(now)
 	}
+	if !pe.prober.cfg.Control.Allow(budget.Background, len(c.series)*(c.probeSize+headerSize)) {
+		c.due = pe.prober.nextBatch(now)
+		return nil
+	}
 	c.round++
-	if c.round < comparisonProbes {
+	switch {
+	case c.round == comparisonProbes:
+		c.due = now.Add(comparisonMargin + pe.prober.slack)
+	case pe.isLight(now):
+		c.due = now.Add(lightGap)
+	default:
 		c.due = now.Add(comparisonGap)
-	} else {
-		c.due = now.Add(comparisonMargin)
 	}
 	for i := range c.series {
 		t := &c.series[i]

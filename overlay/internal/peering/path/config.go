@@ -7,6 +7,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/via"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/budget"
 )
 
 // Sender sends a probe of size bytes to a peer over a path. SendProbe must not block, and must not call the Prober.
@@ -88,6 +89,9 @@ type Config struct {
 
 	// Budget bounds probes to addresses that are not validated.
 	Budget Budget
+
+	// Control is the budget of all control traffic of the gateway; see overload.go. It may be nil.
+	Control *budget.Budget
 
 	// Logger may be nil, which discards the log.
 	Logger *slog.Logger

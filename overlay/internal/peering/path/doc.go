@@ -93,10 +93,13 @@
 //	relay search             after 750 ms, then 2 s, doubling up to 10 min          peer.searchRelays
 //	second source port       after 10 s of silence                                  peer.probeAroundStuckFlow
 //	comparison               80 probes, 150 ms apart; then a pause of 30 s or more  peer.comparisonStep
+//	  if traffic is light    after 15 s of loss or latency, and 450 ms apart        peer.considerComparison
 //	sweep                    20 ms for each peer, at most 3 s; then a pause of 5 s  Prober.sweepIfDue
 //	MTU probe timeout        2 RTT + 4 deviations, at least 100 ms                  Prober.mtuProbes
 //	MTU confirmation         3 s, while long packets are sent                       peer.confirmMTU
 //	MTU raise                10 min                                                 peer.confirmMTU
+//
+// An overloaded gateway lengthens the timeouts and the pauses between checks, and postpones probes (overload.go).
 //
 // All timers and clocks come from package time, so the package runs in a testing/synctest bubble.
 //

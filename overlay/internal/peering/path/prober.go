@@ -47,9 +47,11 @@ type Prober struct {
 	checklist          queue[*address] // unvalidated addresses that are due and wait for the budget
 	sweep              sweep
 	reflector          reflector
-	lastNeighbourProbe time.Time // when OnSuspicion last probed the neighbours
-	nextRound          time.Time // when the timer of Run fires
-	checklistGrew      bool      // an address has entered the checklist since the last round
+	lastNeighbourProbe time.Time     // when OnSuspicion last probed the neighbours
+	nextRound          time.Time     // when the timer of Run fires
+	slack              time.Duration // the last result of Config.Control.Slack
+	comparing          []*peer       // includes the peers whose comparison is running
+	checklistGrew      bool          // an address has entered the checklist since the last round
 
 	outstanding map[[16]byte]*pendingProbe // unanswered probes, keyed by challenge
 	sent        []*pendingProbe            // all probes that have not expired, oldest first
@@ -67,8 +69,9 @@ type pendingProbe struct {
 	to            *address
 	size          int
 	sent          time.Time
-	uses          uint64 // value of peer.uses when the probe was sent
-	countsForLoss bool   // losing the probe raises address.loss
+	excusedUntil  time.Time // the probe does not time out before this time; see excuse
+	uses          uint64    // value of peer.uses when the probe was sent
+	countsForLoss bool      // losing the probe raises address.loss
 	purpose       purpose
 	answered      *bool // where the reply to a comparison probe is recorded
 }
@@ -310,6 +313,7 @@ func (p *Prober) Reply(from via.Path, id trust.GatewayID, challenge [16]byte, bo
 	}
 	p.recordReflexive(probe, observed, now)
 	pe.endRevalidation(probe)
+	p.reportDelay(probe, now)
 	pe.recordReply(probe, now)
 	callIfSet(p.cfg.Measured, probe.to.via, probe.to.rtt)
 	pe.updatePath(now)

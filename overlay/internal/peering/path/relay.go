@@ -189,9 +189,27 @@ func (pe *peer) searchRelays(now time.Time) {
 			search.due = now.Add(pe.prober.relaySearchDelay())
 		}
 	}
-	if !search.due.After(now) {
+	if !search.due.After(now) && pe.maySearch(now) {
 		pe.probeNextFallbacks(now)
 	}
+}
+
+// maySearch takes the tokens for an attempt of the relay search. If there are none, it postpones the attempt.
+func (pe *peer) maySearch(now time.Time) bool {
+	search := &pe.relaySearch
+	p := pe.prober
+	retryInterval := pe.retryInterval(now)
+	onFairSchedule := retryInterval > 0 && !search.last.IsZero() && now.Sub(search.last) >= retryInterval
+	if onFairSchedule {
+		return true
+	}
+	// The reply to a direct check may be waiting in this gateway's own queue.
+	mayStillAnswer := pe.path == nil && now.Sub(pe.downSince) < p.slack
+	if !mayStillAnswer && p.cfg.Control.Allow(pe.class(now), relaySearchCost) {
+		return true
+	}
+	search.due = p.nextBatch(now)
+	return false
 }
 
 // probeNextFallbacks makes one attempt of the relay search: it probes the peer through the next relays, and over TLS or
@@ -220,7 +238,7 @@ func (pe *peer) probeNextFallbacks(now time.Time) {
 	pe.probeAroundFilter(search.attempts, now)
 	doublings := min(search.attempts, 10) // The limit keeps the shift from overflowing.
 	backoff := min(minRelayBackoff<<doublings, maxRelayBackoff)
-	search.due = now.Add(backoff)
+	search.due = now.Add(backoff + p.slack)
 	// A random delay spreads the searches of the many gateways that have lost the same idle peer.
 	if pe.path != nil && pe.idleInLargeMesh(now) {
 		search.due = search.due.Add(pe.path.randomUpTo(time.Duration(p.gateways()) * deadIntervalPerPeer))

@@ -11,7 +11,7 @@ import (
 // One goroutine, Run, sends all probes, and works in rounds. A round takes its work from two queues:
 //
 //   - Prober.timers has the peers, ordered by their earliest timer. A peer that is due gets the probes to its validated
-//     addresses, which no rate limit delays.
+//     addresses, which only Config.Control can delay.
 //   - Prober.checklist has the unvalidated addresses that are due. They are checked as fast as the Budget allows.
 //
 // A round decides under Prober.mu what to send. It sends the probes and calls the callbacks after it has released the lock.
@@ -49,12 +49,14 @@ func (p *Prober) round() time.Duration {
 	now := time.Now()
 	p.mu.Lock()
 	p.rounds++
+	late := p.measureLateness(now)
+	p.slack = p.cfg.Control.Slack()
 	p.expire(now)
 	p.sweepIfDue(now)
 	var probes []*pendingProbe
 	var keepalives []via.Path
 	for _, pe := range p.popDuePeers(now) {
-		p.counters.Misses += pe.countMisses(now)
+		p.counters.Misses += pe.countMisses(now, late)
 		for _, probe := range pe.comparisonStep(now) {
 			p.counters.Validated++
 			probes = append(probes, p.registerProbe(probe, now))
@@ -114,19 +116,20 @@ func (p *Prober) probeDuePeer(pe *peer, now time.Time, probes []*pendingProbe) [
 			p.counters.RefusedAddress++
 			a.due = now.Add(pe.interval(a, now))
 			a.heldUntil = a.due
+		case !a.takeTokens(now): // The probe is postponed.
 		default:
 			p.counters.Validated++
 			probe := p.registerProbe(&pendingProbe{peer: pe, to: a, size: probeSize}, now)
 			a.recordProbe(probe)
 			p.awaitRelayedUse(pe)
 			probes = append(probes, probe)
-			for _, probe := range a.framedProbes(now) {
+			for _, probe := range p.spend(a.framedProbes(now)) {
 				p.counters.Validated++
 				probes = append(probes, p.registerProbe(probe, now))
 			}
 		}
 	}
-	for _, probe := range p.mtuProbes(pe, now) {
+	for _, probe := range p.spend(p.mtuProbes(pe, now)) {
 		p.counters.Validated++
 		probes = append(probes, p.registerProbe(probe, now))
 	}
@@ -259,6 +262,9 @@ func (p *Prober) checkCandidate(a *address, now time.Time, probes []*pendingProb
 		a.due = now.Add(b.MaxBackoff)
 		a.heldUntil = now.Add(fastRetry)
 		a.skipsQueue = false
+		return probes
+	}
+	if !a.takeTokens(now) {
 		return probes
 	}
 	c := a.check(now)

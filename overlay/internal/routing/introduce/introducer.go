@@ -32,6 +32,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/announce"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/discovery"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/budget"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
@@ -90,6 +91,7 @@ type Config struct {
 	Self        *state.Identity
 	Report      *telemetry.Reporter
 	Activity    *loop.Activity
+	Control     *budget.Budget // may be nil
 	Registry    Registry
 	Revocations Revocations
 	Peers       *peers.Table

@@ -7,6 +7,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/via"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/path"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/budget"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 )
 
@@ -47,8 +48,9 @@ func (i *Introducer) RunOneWay(ctx context.Context) error {
 
 // oneWayDue returns the paths that are due for an introduction, and advances their backoff.
 func (i *Introducer) oneWayDue(now time.Time) (out []via.Path) {
+	slack := i.cfg.Control.Slack()
 	for _, r := range i.cfg.Registry.All() {
-		probesOverdue := now.Sub(i.cfg.Port.LastProbed(r.ID)) >= i.cfg.Prober.Interval(r.ID)+probeGrace
+		probesOverdue := now.Sub(i.cfg.Port.LastProbed(r.ID)) >= i.cfg.Prober.Interval(r.ID)+probeGrace+slack
 		var to path.Path
 		if probesOverdue {
 			to, _ = i.cfg.Prober.Path(r.ID) // Without a path, Alive is false.
@@ -59,7 +61,7 @@ func (i *Introducer) oneWayDue(now time.Time) (out []via.Path) {
 			delete(i.oneWay, r.ID)
 		case next == nil: // The path may be new, so the peer's probes get time to arrive.
 			i.oneWay[r.ID] = &backoff{due: now.Add(oneWayAfter), pause: minOneWayPause}
-		case !next.due.After(now):
+		case !next.due.After(now) && i.cfg.Control.Allow(budget.Background, budget.Connection):
 			next.due = now.Add(next.pause)
 			next.pause = min(2*next.pause, maxOneWayPause)
 			out = append(out, to.Via)

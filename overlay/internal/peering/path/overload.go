@@ -1,0 +1,152 @@
+package path
+
+import (
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/support/budget"
+)
+
+// A late reply must not cause more probes (docs/decisions/0025-overload-slows-a-gateway-down.md). The Prober therefore
+// reports its delays to Config.Control, adds the resulting slack to its timeouts, and asks for tokens for every probe
+// that is not on a fixed schedule.
+
+const (
+	// probeCost is the size of a short probe on the wire, with the headers of IPv4 and UDP.
+	probeCost  = probeSize + headerSize
+	headerSize = 28
+	// relaySearchCost stands for the first checks of a search. Each check takes its own tokens too.
+	relaySearchCost = relaysWanted * probeCost
+
+	// minStall is how late a round must be to extend the timeouts that have expired meanwhile, by at most maxStallGrace.
+	minStall      = 50 * time.Millisecond
+	maxStallGrace = time.Second
+
+	// spreadFactor and maxSpreadMargin extend the last timeout of a burst to a peer whose recent RTTs differ widely. The
+	// whole burst then takes about challengeLifetime.
+	spreadFactor    = 3
+	maxSpreadMargin = 2 * time.Second
+	// rttPeriod is how long a sample stays in rttRange at least.
+	rttPeriod = 30 * time.Second
+)
+
+// rttRange has the lowest and the highest RTT of the current and the previous period. The lowest RTT is the base delay
+// of LEDBAT (RFC 6817), which follows a longer route after two periods. A period without samples does not count.
+type rttRange struct {
+	lowest, highest [2]time.Duration
+	began           time.Time // of the current period; zero before the first sample
+}
+
+// add adds a sample, and returns how far it exceeds the base delay. ok is false for the first sample.
+func (r *rttRange) add(rtt time.Duration, now time.Time) (queued time.Duration, ok bool) {
+	if r.began.IsZero() {
+		*r = rttRange{lowest: [2]time.Duration{rtt, rtt}, highest: [2]time.Duration{rtt, rtt}, began: now}
+		return 0, false
+	}
+	if now.Sub(r.began) >= rttPeriod {
+		*r = rttRange{lowest: [2]time.Duration{rtt, r.lowest[0]}, highest: [2]time.Duration{rtt, r.highest[0]}, began: now}
+	}
+	r.lowest[0] = min(r.lowest[0], rtt)
+	r.highest[0] = max(r.highest[0], rtt)
+	return rtt - min(r.lowest[0], r.lowest[1]), true
+}
+
+// margin returns how much longer than usual a reply of an overloaded peer may take.
+func (r *rttRange) margin() time.Duration {
+	spread := max(r.highest[0], r.highest[1]) - min(r.lowest[0], r.lowest[1])
+	return min(spreadFactor*spread, maxSpreadMargin)
+}
+
+// reportDelay passes the queueing delay of a reply to the budget. The delay at a relay is not this gateway's.
+func (p *Prober) reportDelay(probe *pendingProbe, now time.Time) {
+	if probe.size != probeSize {
+		return
+	}
+	queued, ok := probe.to.recent.add(now.Sub(probe.sent), now)
+	if ok && probe.to.relay == nil {
+		p.cfg.Control.Queued(probe.peer.id, queued)
+	}
+}
+
+// measureLateness reports to the budget how late the timer of Run has fired, and returns that time.
+func (p *Prober) measureLateness(now time.Time) time.Duration {
+	if p.nextRound.IsZero() || now.Before(p.nextRound) { // The timer has not caused this round.
+		return 0
+	}
+	late := now.Sub(p.nextRound)
+	p.cfg.Control.Late(late)
+	return late
+}
+
+// timeout returns when the reply to the probe in flight counts as missing.
+func (a *address) timeout() time.Time {
+	return latest(a.inFlight.sent.Add(a.replyTimeout()), a.inFlight.excusedUntil)
+}
+
+// excuse extends the timeout of a probe once, if this gateway has been stalled for the time late. The reply may be
+// waiting in the socket.
+func (probe *pendingProbe) excuse(late time.Duration, now time.Time) bool {
+	if late < minStall || !probe.excusedUntil.IsZero() {
+		return false
+	}
+	probe.excusedUntil = now.Add(min(late, maxStallGrace))
+	return true
+}
+
+// needed reports whether traffic or a failover depends on the peer.
+func (pe *peer) needed(now time.Time) bool {
+	return pe.busy(now) || pe.watch.requested || pe.watch.relayedPaths > 0
+}
+
+// class returns the priority of the work for a peer.
+func (pe *peer) class(now time.Time) budget.Class {
+	if pe.needed(now) {
+		return budget.Urgent
+	}
+	return budget.Background
+}
+
+// essential reports whether the next probe to the address is on a fixed schedule, and therefore cannot wait. The
+// failover times and the time for recovery depend on these probes, and the peer expects the regular probe of its path.
+func (a *address) essential(now time.Time) bool {
+	pe := a.peer
+	pause := now.Sub(a.lastSent)
+	if a == pe.path && a.alive() {
+		regular := now.Sub(a.lastReply) >= pe.idleInterval()*9/10 && a.burstLeft == 0 // Jitter takes off up to a tenth.
+		return a.watched() || pe.needed(now) || regular
+	}
+	retryInterval := pe.retryInterval(now)
+	return retryInterval > 0 && pause >= retryInterval && !a.lastSent.IsZero()
+}
+
+// takeTokens takes the tokens for a short probe to the address. If there are none, it postpones the probe.
+func (a *address) takeTokens(now time.Time) bool {
+	control := a.peer.prober.cfg.Control
+	if a.essential(now) {
+		control.Spend(probeCost)
+		return true
+	}
+	class := a.peer.class(now)
+	findsPath := !a.peer.watch.alive && !a.validated && (a.lastTry.IsZero() || a.answersProbe)
+	if findsPath && !a.isFallback() {
+		class = budget.Urgent
+	}
+	if control.Allow(class, probeCost) {
+		return true
+	}
+	a.due = a.peer.prober.nextBatch(now)
+	a.heldUntil = a.due
+	return false
+}
+
+// nextBatch returns when to ask the budget again. All refused work gets the same time, and so shares one wake-up.
+func (p *Prober) nextBatch(now time.Time) time.Time {
+	return now.Add(budget.Retry - now.Sub(p.created)%budget.Retry)
+}
+
+// spend takes the tokens of probes that cannot wait, and returns those probes.
+func (p *Prober) spend(probes []*pendingProbe) []*pendingProbe {
+	for _, probe := range probes {
+		p.cfg.Control.Spend(probe.size + headerSize)
+	}
+	return probes
+}

@@ -1,0 +1,72 @@
+package budget
+
+import (
+	"slices"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+)
+
+// estimateLifetime is how long an estimate counts. An idle gateway probes one peer every 5 s.
+const estimateLifetime = 6 * time.Second
+
+// estimate is a measured delay. The zero value is no delay.
+type estimate struct {
+	delay    time.Duration
+	measured time.Time
+}
+
+func (e estimate) at(now time.Time) time.Duration {
+	if now.Sub(e.measured) > estimateLifetime {
+		return 0
+	}
+	return e.delay
+}
+
+// An interval of queueDelay ends when it has lasted minInterval, and has the samples of minPeers peers.
+const (
+	minInterval = 500 * time.Millisecond
+	minPeers    = 3
+)
+
+// queueDelay estimates the queue that the paths to all peers share, which is at this gateway's uplink or CPU. As in
+// CoDel (RFC 8289), the estimate is the lowest sample of an interval. One fast reply therefore outweighs all slow peers.
+type queueDelay struct {
+	estimate
+
+	began  time.Time
+	lowest time.Duration
+	peers  []trust.GatewayID // up to minPeers peers with a sample in this interval; empty between two intervals
+}
+
+func (q *queueDelay) add(peer trust.GatewayID, d time.Duration, now time.Time) {
+	if len(q.peers) == 0 {
+		q.began = now
+		q.lowest = d
+	}
+	q.lowest = min(q.lowest, d)
+	if len(q.peers) < minPeers && !slices.Contains(q.peers, peer) {
+		q.peers = append(q.peers, peer)
+	}
+	if len(q.peers) == minPeers && now.Sub(q.began) >= minInterval {
+		q.estimate = estimate{q.lowest, now}
+		q.peers = q.peers[:0]
+	}
+}
+
+// timerDelay estimates how long goroutines wait for the CPU. The estimate is the median of the last samples, so that
+// a single pause of the process does not count.
+type timerDelay struct {
+	estimate
+
+	samples [5]time.Duration
+	next    int
+}
+
+func (t *timerDelay) add(d time.Duration, now time.Time) {
+	t.samples[t.next] = d
+	t.next = (t.next + 1) % len(t.samples)
+	sorted := t.samples
+	slices.Sort(sorted[:])
+	t.estimate = estimate{sorted[len(sorted)/2], now}
+}
