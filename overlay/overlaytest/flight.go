@@ -8,10 +8,11 @@ import (
 
 // datagram is a packet in flight.
 type datagram struct {
-	at   time.Time // the arrival time
-	from netip.AddrPort
-	to   *socket
-	b    []byte
+	at    time.Time // the arrival time
+	from  netip.AddrPort
+	to    *socket
+	b     []byte
+	stage stage
 }
 
 // flight is the queue of the datagrams that were sent and have not arrived yet. One goroutine, Network.pump, sleeps until
@@ -105,7 +106,10 @@ func (n *Network) pump() {
 
 // deliver passes a datagram to its socket, or counts it as lost. The caller must not hold n.mu.
 func (n *Network) deliver(d datagram) {
-	if d.to.enqueue(d) {
+	n.mu.Lock()
+	held := n.holdLocked(d)
+	n.mu.Unlock()
+	if held || d.to.enqueue(d) {
 		return
 	}
 	n.mu.Lock()

@@ -19,9 +19,10 @@ type Host struct {
 	stats    Stats
 	nextPort uint16 // where the search for a free port begins
 
-	current netip.Addr // the address in datagrams; differs from addr after Gateway.Renumber
-	uplink  Uplink     // the faults that SetUplink has set
-	stalled *stalled   // a pointer keeps Host comparable
+	current    netip.Addr // the address in datagrams; differs from addr after Gateway.Renumber
+	uplink     Uplink     // the faults that SetUplink has set
+	bottleneck bottleneck // the limits that SetCapacity has set
+	stalled    *stalled   // a pointer keeps Host comparable
 }
 
 // stalled has the datagrams that wait while the host's uplink is stalled (Uplink.StallIn and Uplink.StallOut).

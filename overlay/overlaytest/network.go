@@ -14,7 +14,8 @@ import (
 //
 // A datagram passes these stages in order, and each stage may drop it: the NATs on its path, the cuts and the partition,
 // the uplinks of both hosts (Host.SetUplink), and the link between the hosts. The link is that of SetDistances if there
-// is such a link, else that of SetLink, else the default link.
+// is such a link, else that of SetLink, else the default link. Before and after these stages, a datagram waits in
+// the queues of its hosts (Host.SetCapacity).
 type Network struct {
 	large bool // the network belongs to a large world; see largeAbove
 
@@ -210,9 +211,10 @@ func (n *Network) send(h *Host, from, to netip.AddrPort, b []byte) {
 // deliver after it has released n.mu.
 func (n *Network) sendLocked(h *Host, from, to netip.AddrPort, b []byte, now time.Time) (undelayed []datagram) {
 	n.countSentLocked(h, from, to, b, now)
+	departure, departs := h.departLocked(b, now)
 	from, to, passedNATs := n.translateLocked(h, from, to, now)
 	s := n.sockets[to]
-	if s == nil || !passedNATs {
+	if s == nil || !passedNATs || !departs {
 		n.countLostLocked(h)
 		return nil
 	}
@@ -252,6 +254,7 @@ func (n *Network) sendLocked(h *Host, from, to netip.AddrPort, b []byte, now tim
 			n.countLostLocked(h)
 			continue
 		}
+		delay += departure
 		d := datagram{at: n.arrival(now, delay), from: from, to: s, b: append([]byte(nil), b...)}
 		if delay == 0 {
 			undelayed = append(undelayed, d)
