@@ -170,7 +170,7 @@ func (m *Mesh) applyFirstState(ctx context.Context, previous *takeoverState) err
 		return err
 	}
 	if previous != nil {
-		wgdev.Resume(m.device) // prepares for the handshakes that the peers start when they see the restart
+		wgdev.Resume(m.device, previous.Idle) // prepares for the handshakes that the peers start when they see the restart
 	}
 	return nil
 }

@@ -3,6 +3,7 @@ package core
 import (
 	"context"
 	"net/netip"
+	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/aesgcm"
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/egress"
@@ -73,6 +74,12 @@ func (m *Mesh) acceptsAES() bool {
 	hasDevice := m.cfg.Device != DeviceNone || m.hooks.Device != nil
 	isOwnImplementation := m.cfg.Datapath != DatapathWireGuardGo && m.datapath.Kind != DatapathKernel
 	return hasDevice && isOwnImplementation && m.cfg.Cipher != CipherChaCha20Poly1305 && aesgcm.Available()
+}
+
+// mayHaveSession reports whether the device may have a session with a peer, or packets that wait for one.
+func (m *Mesh) mayHaveSession(id GatewayID) bool {
+	const limit = 4 * time.Minute // a session lasts three minutes, and the port reports only some of the packets
+	return m.prober.UsedWithin(id, limit)
 }
 
 // openPort opens the UDP socket. If no port is configured, it prefers the port of the last run, which peers, NATs

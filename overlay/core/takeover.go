@@ -54,7 +54,8 @@ type takeoverState struct {
 	Interface string              `json:"interface"`
 	Datapath  Datapath            `json:"datapath"` // as configured
 	KeepHost  bool                `json:"keep_host"`
-	Peers     []trust.ExchangeKey `json:"peers"` // the WireGuard keys of the peers that answered probes
+	Peers     []trust.ExchangeKey `json:"peers"`          // the WireGuard keys of the peers that answered probes
+	Idle      []trust.ExchangeKey `json:"idle,omitempty"` // those of Peers without a session
 	Routes    []Route             `json:"routes"`
 	LAN       []LANRoute          `json:"lan"`
 }
@@ -74,8 +75,12 @@ func (m *Mesh) saveTakeover() error {
 		LAN:    m.reconciler.LANRoutes(),
 	}
 	for _, p := range m.reconciler.Desired().Peers {
-		if m.peers.Alive(p.ID) {
-			s.Peers = append(s.Peers, p.WireGuard)
+		if !m.peers.Alive(p.ID) {
+			continue
+		}
+		s.Peers = append(s.Peers, p.WireGuard)
+		if !m.mayHaveSession(p.ID) {
+			s.Idle = append(s.Idle, p.WireGuard)
 		}
 	}
 	data, err := json.Marshal(s)

@@ -172,14 +172,16 @@ func (e events) PeerAlive(id GatewayID, alive bool) {
 	e.m.uplinks.Trigger()
 }
 
-// PeerRestarted handles a peer that has lost its WireGuard session. It drops the preshared key, renews the session, and
+// PeerRestarted handles a peer that has lost its WireGuard session. It drops the preshared key, renews a session in use, and
 // tells the teardown service that the peer's previous run has ended.
 func (e events) PeerRestarted(id GatewayID, key trust.ExchangeKey) {
 	e.m.activity.Note()
 	e.m.psk.Forget(id)
 	e.m.health.Restarted(id)
-	if err := e.m.device.Restart(key); err != nil && !errors.Is(err, wgdev.ErrNoPeer) {
-		e.m.report.Log.Debug("session of a restarted peer not renewed", "peer", id.Short(), "err", err)
+	if e.m.mayHaveSession(id) {
+		if err := e.m.device.Restart(key); err != nil && !errors.Is(err, wgdev.ErrNoPeer) {
+			e.m.report.Log.Debug("session of a restarted peer not renewed", "peer", id.Short(), "err", err)
+		}
 	}
 	e.m.settle()
 	e.m.teardown.PeerRestarted(id)

@@ -52,13 +52,16 @@ const (
 //     have a recorded initiation accepted a second time, and would gain nothing: no session results without the peer's
 //     keys, and no usable session is given up.
 //
+// A gateway may initiate a moment before this device has it as a peer. That gateway has a packet waiting, so the retrier
+// initiates as soon as the peer is added.
+//
 // The retrier works in a goroutine of its own. Its callers must not wait for the device, because the device may be
 // waiting for them. So request and the on… methods only record an event, and run handles the event.
 type retrier struct {
 	dev     handshaker
 	own     trust.ExchangeKey
 	control *budget.Budget
-	wake    chan struct{} // capacity 1; signals an entry in the four maps under mu
+	wake    chan struct{} // capacity 1; signals an entry in the maps under mu
 	// initiators has the senders of the incoming initiations to inspect. arrived has the initiations whose sender senderOf
 	// has yet to find. When a channel is full, initiations are dropped; the peer retransmits.
 	initiators chan trust.ExchangeKey
@@ -69,13 +72,15 @@ type retrier struct {
 	// once there are peers.
 	first, second time.Duration
 
-	mu       sync.Mutex                 // guards the four maps below, which have the events that run has yet to handle
+	mu       sync.Mutex                 // guards the maps below, which have the events that run has yet to handle
 	wanted   map[trust.ExchangeKey]bool // a handshake was requested; the value says whether to discard the old session
 	begun    map[trust.ExchangeKey]bool // the device has sent an initiation
 	answered map[trust.ExchangeKey]bool // the device has answered an initiation of the peer
 	newPSK   map[trust.ExchangeKey]bool // the peer's preshared key has changed
+	added    map[trust.ExchangeKey]bool // the device has got the peer
 
 	// Used by run only.
+	early    map[trust.ExchangeKey]time.Time // when a key that is no peer has last initiated; at most maxArrived entries
 	pending  map[trust.ExchangeKey]*attempt  // the attempt with each peer
 	incoming map[trust.ExchangeKey]*incoming // whether the device answers each peer's initiations
 }
@@ -123,6 +128,8 @@ func newRetrier(dev handshaker, own trust.ExchangeKey, control *budget.Budget) *
 		begun:      make(map[trust.ExchangeKey]bool),
 		answered:   make(map[trust.ExchangeKey]bool),
 		newPSK:     make(map[trust.ExchangeKey]bool),
+		added:      make(map[trust.ExchangeKey]bool),
+		early:      make(map[trust.ExchangeKey]time.Time),
 		pending:    make(map[trust.ExchangeKey]*attempt),
 		incoming:   make(map[trust.ExchangeKey]*incoming),
 	}
@@ -162,6 +169,22 @@ func (r *retrier) onPresharedKey(key trust.ExchangeKey) {
 	r.newPSK[key] = true
 	r.mu.Unlock()
 	r.wakeUp()
+}
+
+// onPeerAdded is called when the device has got a peer.
+func (r *retrier) onPeerAdded(key trust.ExchangeKey) {
+	r.mu.Lock()
+	r.added[key] = true
+	r.mu.Unlock()
+	r.wakeUp()
+}
+
+// noteEarly remembers an initiation from a key that is no peer yet. Any host can claim a key, so the number is limited.
+func (r *retrier) noteEarly(key trust.ExchangeKey, now time.Time) {
+	maps.DeleteFunc(r.early, func(_ trust.ExchangeKey, at time.Time) bool { return now.Sub(at) > quietTime })
+	if len(r.early) < maxArrived {
+		r.early[key] = now
+	}
 }
 
 // expedite makes the attempts with these peers due at once, and gives them all retries again.
@@ -244,11 +267,19 @@ func (r *retrier) run(closing <-chan struct{}) {
 func (r *retrier) handleEvents() {
 	r.mu.Lock()
 	wanted, begun, answered, newPSK := r.wanted, r.begun, r.answered, r.newPSK
+	added := r.added
+	r.added = make(map[trust.ExchangeKey]bool)
 	r.wanted = make(map[trust.ExchangeKey]bool)
 	r.begun = make(map[trust.ExchangeKey]bool)
 	r.answered = make(map[trust.ExchangeKey]bool)
 	r.newPSK = make(map[trust.ExchangeKey]bool)
 	r.mu.Unlock()
+	for key := range added {
+		if _, requested := wanted[key]; !requested && time.Since(r.early[key]) <= quietTime {
+			wanted[key] = false // The new peer has no session to discard.
+		}
+		delete(r.early, key)
+	}
 	r.postpone(answered)
 	r.expedite(newPSK)
 	r.beginAll(wanted, begun)
@@ -299,6 +330,7 @@ func (r *retrier) inspect(key trust.ExchangeKey) {
 	last, known := latest(key)
 	if !known {
 		delete(r.incoming, key)
+		r.noteEarly(key, now)
 		return
 	}
 	if !expired(last, now) {

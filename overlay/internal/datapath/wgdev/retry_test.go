@@ -1,6 +1,7 @@
 package wgdev
 
 import (
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -83,6 +84,35 @@ func TestRetriesStartOverWhenTheCauseOfFailureMayHaveEnded(t *testing.T) {
 					t.Errorf("%d handshakes, want %d", got, tt.want)
 				}
 			})
+		})
+	}
+}
+
+// lateDevice has no peers until the test says so.
+type lateDevice struct {
+	silent
+	hasPeers atomic.Bool
+}
+
+func (d *lateDevice) lastHandshakes() (func(trust.ExchangeKey) (time.Time, bool), error) {
+	return func(trust.ExchangeKey) (time.Time, bool) { return time.Time{}, d.hasPeers.Load() }, nil
+}
+
+func TestNewPeerGetsAHandshakeOnlyIfItHasJustInitiated(t *testing.T) {
+	for ago, want := range map[time.Duration]int{time.Second: 1, time.Minute: 0} {
+		synctest.Test(t, func(t *testing.T) {
+			d := &lateDevice{silent: silent{starts: make(chan bool, 10)}}
+			r := newRetrier(d, trust.ExchangeKey{}, nil)
+			go r.run(t.Context().Done())
+			r.onInitiationFrom(trust.ExchangeKey{1})
+			time.Sleep(ago) // virtual
+			d.hasPeers.Store(true)
+			r.onPeerAdded(trust.ExchangeKey{1})
+			r.onPeerAdded(trust.ExchangeKey{2})
+			synctest.Wait()
+			if got := len(d.starts); got != want {
+				t.Errorf("%d handshakes %v after the initiation, want %d", got, ago, want)
+			}
 		})
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -113,17 +114,19 @@ func (d *userspace) startAfter(start <-chan struct{}) {
 // Resume prepares a TUN device that was taken over from the previous run. Its peers start handshakes when they see the
 // restart, and those handshakes should succeed at the first try. Call Resume before any path is validated.
 //
-// Resume opens the port, so that no initiation of a peer is lost. It also makes this side initiate to every peer. Those
+// Resume opens the port, so that no initiation of a peer is lost. It also makes this side initiate to those peers. Those
 // initiations go nowhere, because there is no path yet. But WireGuard then holds back further initiations, which would
-// collide with the initiations of the peers.
-func Resume(d Device) {
+// collide with the initiations of the peers. The peers in idle have no session to renew, and start no handshake.
+func Resume(d Device, idle []trust.ExchangeKey) {
 	u, ok := d.(*userspace)
 	if !ok {
 		return
 	}
 	if u.driver.Up() == nil { // After an error, the interface's up event repeats the call, and logs the error.
 		for key := range u.table.Load().peers {
-			u.driver.Initiate(key, false) // false: no restart
+			if !slices.Contains(idle, key) {
+				u.driver.Initiate(key, false) // false: no restart
+			}
 		}
 	}
 }
@@ -156,7 +159,10 @@ func (d *userspace) Apply(ctx context.Context, changes engine.Changes) error {
 	d.counting.Lock()
 	defer d.counting.Unlock()
 	for _, c := range changes {
-		if c.Op == engine.RemovePeer {
+		switch c.Op {
+		case engine.AddPeer:
+			d.retrier.onPeerAdded(c.Key)
+		case engine.RemovePeer:
 			delete(d.before, c.Key)
 		}
 	}

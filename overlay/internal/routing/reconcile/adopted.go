@@ -18,11 +18,12 @@ type adoptedSessions struct {
 	keys  map[trust.ExchangeKey]bool
 }
 
-// adoptSessions adopts, for adoptionTime from now, the session of each peer in stats that has completed a handshake.
+// adoptSessions adopts, for adoptionTime from now, each peer in stats. The last run has validated each of them,
+// although a peer without traffic has no handshake.
 func adoptSessions(stats map[trust.ExchangeKey]wgdev.PeerStats) adoptedSessions {
 	a := adoptedSessions{until: time.Now().Add(adoptionTime), keys: make(map[trust.ExchangeKey]bool)}
-	for key, s := range stats {
-		a.keys[key] = !s.LastHandshake.IsZero()
+	for key := range stats {
+		a.keys[key] = true
 	}
 	return a
 }

@@ -226,13 +226,16 @@ func newPeers(had, want engine.Desired) (out []engine.Peer) {
 	return out
 }
 
-// initiate starts a handshake with each new peer. Both sides do so: the handshake of the side that was configured
-// last reaches a device that knows its key, so no packet waits for WireGuard's retry after 5 s.
+// initiate starts a handshake with each new peer if either end is a leaf, because such a pair exists only for a packet
+// that is waiting. Two gateways leave the handshake to their first packet.
 //
 // If the peer has asked for the session, this gateway waits for half a round trip. The peer's initiation
 // may then arrive first, and the initiator of a handshake can send half a round trip before the responder.
 func (c *Reconciler) initiate(added []engine.Peer) {
 	for _, p := range added {
+		if !c.cfg.Registry.OnDemand(p.ID) {
+			continue
+		}
 		start := func() {
 			if err := c.cfg.Device.Initiate(p.WireGuard); err != nil {
 				c.cfg.Report.Log.Debug("handshake not started", "peer", p.Name, "err", err)

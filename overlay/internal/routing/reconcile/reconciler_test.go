@@ -215,10 +215,10 @@ func TestLANRoutesNeedAManagedHost(t *testing.T) {
 	}
 }
 
-func TestOnlyEstablishedSessionsAreAdoptedAndTheyExpire(t *testing.T) {
+func TestPeersOfTheLastRunAreAdoptedAndTheyExpire(t *testing.T) {
 	a := adoptSessions(map[trust.ExchangeKey]wgdev.PeerStats{{1}: {LastHandshake: time.Now().Add(-time.Minute)}, {2}: {}})
-	if !a.has(trust.ExchangeKey{1}) || a.has(trust.ExchangeKey{2}) || a.has(trust.ExchangeKey{4}) {
-		t.Errorf("got %v, want only the first", a.keys)
+	if !a.has(trust.ExchangeKey{1}) || !a.has(trust.ExchangeKey{2}) || a.has(trust.ExchangeKey{4}) {
+		t.Errorf("got %v, want the first two", a.keys)
 	}
 	a.until = time.Now()
 	if a.has(trust.ExchangeKey{1}) {

@@ -17,6 +17,7 @@ type Registry interface {
 	IsIssuer(r *record.Record) bool
 	Large() bool
 	Len() int
+	OnDemand(trust.GatewayID) bool
 }
 
 // Policies is the part of policydb.Store that this package uses.
