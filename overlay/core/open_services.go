@@ -168,6 +168,7 @@ func (m *Mesh) buildReplication(e events, last lastRun) {
 		LastOwn:        last.record,
 	})
 	replication := replicate.Config{
+		Control:     m.control,
 		Self:        m.self,
 		Report:      m.report,
 		Activity:    m.activity,

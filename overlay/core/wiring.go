@@ -578,7 +578,7 @@ func (e events) IntroductionAnswered(ctx context.Context, id GatewayID) {
 	e.m.gossip.Join([]GatewayID{id})
 }
 
-func (e events) PeerStarted()             { e.m.antiEntropy.Trigger() }
+func (e events) PeerStarted()             { e.m.antiEntropy.Spread() }
 func (e events) admit(id GatewayID) error { return e.m.leaves.Admit(id) }
 func (e events) attached() bool           { return e.m.leaves.Attached() }
 

@@ -33,17 +33,23 @@ const (
 // of LEDBAT (RFC 6817), which follows a longer route after two periods. A period without samples does not count.
 type rttRange struct {
 	lowest, highest [2]time.Duration
+	latest          time.Duration
 	began           time.Time // of the current period; zero before the first sample
 }
 
 // add adds a sample, and returns how far it exceeds the base delay. ok is false for the first sample.
 func (r *rttRange) add(rtt time.Duration, now time.Time) (queued time.Duration, ok bool) {
+	r.latest = rtt
 	if r.began.IsZero() {
-		*r = rttRange{lowest: [2]time.Duration{rtt, rtt}, highest: [2]time.Duration{rtt, rtt}, began: now}
+		r.lowest = [2]time.Duration{rtt, rtt}
+		r.highest = r.lowest
+		r.began = now
 		return 0, false
 	}
 	if now.Sub(r.began) >= rttPeriod {
-		*r = rttRange{lowest: [2]time.Duration{rtt, r.lowest[0]}, highest: [2]time.Duration{rtt, r.highest[0]}, began: now}
+		r.lowest = [2]time.Duration{rtt, r.lowest[0]}
+		r.highest = [2]time.Duration{rtt, r.highest[0]}
+		r.began = now
 	}
 	r.lowest[0] = min(r.lowest[0], rtt)
 	r.highest[0] = max(r.highest[0], rtt)

@@ -58,9 +58,26 @@ func TestEveryIdlePeerGetsItsTurnWhileOthersKeepFailing(t *testing.T) {
 	})
 }
 
+func TestNegotiationsWithIdlePeersAreSpreadOut(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, _, _ := runWithIdlePeers(t)
+		for before := uint64(0); before < burst; {
+			time.Sleep(idleGap) // virtual
+			synctest.Wait()
+			begun := s.cfg.Report.Counters()["quantum.failed"]
+			if begun > before+1 {
+				t.Fatalf("%d negotiations within %v", begun-before, idleGap)
+			}
+			before = begun
+		}
+	})
+}
+
 func TestIdlePeersThatWaitForTheirTurnAreNotPolled(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, d, ids := runWithIdlePeers(t)
+		time.Sleep(90 * time.Second) // virtual: the first burst of negotiations
+		d.reads.Store(0)
 		time.Sleep(10 * time.Minute) // virtual
 		if got := d.reads.Swap(0); got > 15 {
 			t.Errorf("the counters were read %d times in ten minutes, want once for each turn", got)

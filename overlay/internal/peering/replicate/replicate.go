@@ -19,6 +19,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/path"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/budget"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
@@ -29,6 +30,7 @@ type Config struct {
 	Self        *state.Identity
 	Report      *telemetry.Reporter
 	Activity    *loop.Activity
+	Control     *budget.Budget // may be nil
 	Registry    Registry
 	Revocations Revocations
 	Signers     Signers
