@@ -119,6 +119,7 @@ func (w internet) drains(ctx context.Context) (host string) {
 // postQuantum waits until a session has that at both ends, and uses it.
 func (w internet) postQuantum(ctx context.Context, a, b string) {
 	w.t.Helper()
+	w.copies(ctx, a, b) // An idle pair has no session.
 	testwait.Until(w.t, func() error {
 		there, err := w.Peer(ctx, a, b)
 		back, errBack := w.Peer(ctx, b, a)
