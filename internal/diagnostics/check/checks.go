@@ -332,7 +332,7 @@ var (
 	Overloaded = declare(peerSubject, Check{
 		name:  "overloaded",
 		cause: "The uplink or the CPU delays this gateway by more than half a second. The gateway sends less, and finds failures later.",
-		fix:   "Give meshd more CPU time, or [limit the rate](queueing.md) to that of the uplink.",
+		fix:   "Give meshd more CPU time, or [limit the rate](../queueing.md#fix-bufferbloat) to that of the uplink.",
 	})
 	UplinkDown = declare(peerSubject, Check{
 		name:  "uplink-down",
