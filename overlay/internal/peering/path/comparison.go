@@ -32,7 +32,8 @@ const (
 	maxComparisons = 4
 	// lightRate is the traffic, in bytes a second, below which a comparison would send more than the hosts do. Many peers
 	// may see the same short loss, and would then all probe one gateway. A path with light traffic is therefore compared
-	// only after it has seemed bad for lightPatience, and with lightGap between the probes.
+	// only after it has seemed bad for lightPatience, and with lightGap between the probes. Only a path with a defect
+	// gets the repetitions, which therefore keep comparisonGap.
 	lightRate     = 2 << 10
 	lightPatience = 15 * time.Second
 	lightGap      = 450 * time.Millisecond
@@ -65,9 +66,10 @@ const (
 // comparison is the state of the comparisons of one peer. Prober.mu guards all fields.
 type comparison struct {
 	running   bool
-	due       time.Time // time of the next step or the next comparison; zero if nothing is scheduled
-	round     int       // probes sent to each address so far
-	probeSize int       // in bytes
+	due       time.Time     // time of the next step or the next comparison; zero if nothing is scheduled
+	round     int           // probes sent to each address so far
+	probeSize int           // in bytes
+	gap       time.Duration // between two probes to an address
 	series    []probeSeries
 
 	badSince time.Time // since when the selected path has seemed worth a comparison; zero if it does not
@@ -142,8 +144,12 @@ func (pe *peer) considerComparison(now time.Time) {
 	}
 	c.badSince = earliestSet(c.badSince, now)
 	patient := pe.isLight(now) && now.Sub(c.badSince) < lightPatience
-	if !patient && pe.prober.mayCompare() {
-		pe.beginComparison(now)
+	if patient || !pe.prober.mayCompare() {
+		return
+	}
+	pe.beginComparison(now)
+	if pe.isLight(now) {
+		c.gap = lightGap
 	}
 }
 
@@ -171,8 +177,8 @@ func (pe *peer) worthComparing(now time.Time) bool {
 		return false
 	}
 	since := now.Sub(c.ended)
-	rtt := a.rtt
-	if pe.isLoaded(now) { // The smoothed RTT then includes queueing delay, which the traffic itself causes.
+	rtt := min(a.rtt, a.recent.latest) // One fast reply shows that the path is not slow, and that a queue has drained.
+	if pe.isLoaded(now) {              // The smoothed RTT then includes queueing delay, which the traffic itself causes.
 		rtt = a.minRTT
 	}
 	lossResultOld := since >= lossComparisonInterval
@@ -217,6 +223,7 @@ func (pe *peer) beginComparison(now time.Time) {
 	c := &pe.comparison
 	c.running = true
 	c.round = 0
+	c.gap = comparisonGap
 	c.probeSize = pe.comparisonSize()
 	c.due = now.Add(comparisonMargin)
 }
@@ -253,13 +260,10 @@ func (pe *peer) comparisonStep(now time.Time) (probes []*pendingProbe) {
 		return nil
 	}
 	c.round++
-	switch {
-	case c.round == comparisonProbes:
+	if c.round < comparisonProbes {
+		c.due = now.Add(c.gap)
+	} else {
 		c.due = now.Add(comparisonMargin + pe.prober.slack)
-	case pe.isLight(now):
-		c.due = now.Add(lightGap)
-	default:
-		c.due = now.Add(comparisonGap)
 	}
 	for i := range c.series {
 		t := &c.series[i]
