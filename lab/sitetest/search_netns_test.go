@@ -76,8 +76,9 @@ func TestCopyButtonCopiesOnlyCommands(t *testing.T) {
 	tab := openSite(t)
 	tab.Navigate(home + "tutorial/")
 	tab.AwaitText("article.md-content__inner h1", "connect two sites")
-	const button = `[...$$('pre')].find(block => block.textContent.includes('meshd join -'))?.querySelector('.md-clipboard')`
-	tab.Await(button + " != null")
+	const block = `[...$$('pre')].find(block => block.textContent.includes('meshd join -'))`
+	const button = block + `.querySelector('.md-clipboard')`
+	tab.Await("(" + block + ".scrollIntoView(), " + button + " != null)") // the theme adds the button when the block is visible
 	// The theme puts the text into a textarea, and lets the browser copy it from there.
 	tab.Eval("document.execCommand = () => window.copied = document.querySelector('textarea').value")
 	tab.Eval(button + ".click()")
