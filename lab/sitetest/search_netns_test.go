@@ -78,7 +78,7 @@ func TestCopyButtonCopiesOnlyCommands(t *testing.T) {
 	tab.AwaitText("article.md-content__inner h1", "connect two sites")
 	const block = `[...$$('pre')].find(block => block.textContent.includes('meshd join -'))`
 	const button = block + `.querySelector('.md-clipboard')`
-	tab.Await("(" + block + ".scrollIntoView(), " + button + " != null)") // the theme adds the button when the block is visible
+	tab.Await("(" + block + ".scrollIntoView({block: 'center'}), " + button + " != null)") // only a wholly visible block gets its button
 	// The theme puts the text into a textarea, and lets the browser copy it from there.
 	tab.Eval("document.execCommand = () => window.copied = document.querySelector('textarea').value")
 	tab.Eval(button + ".click()")
