@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"regexp"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
@@ -186,12 +187,30 @@ func (m *membership) join(ctx context.Context, h host.Host, log func(string)) er
 		return err
 	}
 	log("ticket issued by " + m.issuer.Name())
+	calling, stopCalling := context.WithCancel(ctx)
+	var call sync.WaitGroup
+	defer call.Wait()
+	defer stopCalling()
+	call.Go(func() { m.callFromIssuer(calling) })
 	out, err = h.Run(ctx, host.Command{Args: []string{"meshd", "join", "-"}, Stdin: strings.NewReader(out.Stdout), Output: log})
 	if _, failed := errors.AsType[*host.ExitError](err); failed && issuerUnreachable.MatchString(out.Stderr) {
-		return cli.Hint(fmt.Errorf("%s does not reach its issuer %s on UDP port %d: %w", h.Name(), m.issuer.Name(), meshPort, err),
-			fmt.Sprintf("allow inbound UDP port %d on %s, also in its provider's firewall", meshPort, m.issuer.Name()))
+		return cli.Hint(fmt.Errorf("%s and its issuer %s do not reach each other on UDP port %d: %w", h.Name(), m.issuer.Name(), meshPort, err),
+			fmt.Sprintf("allow inbound UDP port %d on one of them, also in its provider's firewall", meshPort))
 	}
 	return err
+}
+
+// joinHeadStart is how long a joining host may try to reach its issuer before the issuer calls that host.
+const joinHeadStart = 2 * time.Second
+
+// callFromIssuer opens the other direction for a join, because the issuer may be behind a NAT. meshd join sends its request
+// to any member that calls. The issuer goes on calling afterwards, and so also finds the host's meshd when that starts.
+func (m *membership) callFromIssuer(ctx context.Context) {
+	endpoint, _ := underlayOf(m.host)
+	if endpoint == "" || sleep.For(ctx, joinHeadStart) != nil {
+		return
+	}
+	_, _ = m.issuer.Run(ctx, host.Command{Args: []string{"meshd", "connect", endpoint}}) // the join reports the outcome
 }
 
 // issuerUnreachable matches the error of meshd join for an issuer that does not respond.

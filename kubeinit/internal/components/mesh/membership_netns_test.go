@@ -138,10 +138,6 @@ chmod 755 /usr/local/bin/systemctl
 // Three machines without a gateway get meshd, create a mesh and join it. A rollback restores their previous state.
 // Only systemd is replaced by a script.
 func TestRealMeshOfSingleMachines(t *testing.T) {
-	meshd, err := meshlab.Build(t.Context(), t.TempDir())
-	if err != nil {
-		t.Fatal(err)
-	}
 	c := newCloud(t)
 	c.inv.Host("b").Roles = []inventory.Role{inventory.ControlPlane} // a worker never becomes an issuer
 	topology := netlab.Topology{Nets: []netlab.Net{{Name: "underlay", Prefixes: []netip.Prefix{netip.MustParsePrefix("198.18.0.0/24")}}}}
@@ -151,27 +147,10 @@ func TestRealMeshOfSingleMachines(t *testing.T) {
 		c.inv.Hosts[i].SSH.Address = at.Addr().String()
 	}
 	w := netlabtest.Start(t, topology)
+	m := c.moveInto(w)
 	before := map[string]string{}
-	for name := range c.hosts {
-		n := namespace{w.Host(name), t}
-		if _, err := n.Run(t.Context(), host.Command{Args: []string{"sh", "-c", privately}, Stdin: strings.NewReader(systemctl)}); err != nil {
-			t.Fatal(err)
-		}
-		c.hosts[name], before[name] = n, n.look()
-	}
-	m := mustFind(t, c)
-	text, err := os.ReadFile(meshd)
-	if err != nil {
-		t.Fatal(err)
-	}
-	program := action.Content{
-		SHA256: fmt.Sprintf("%x", sha256.Sum256(text)), Size: int64(len(text)),
-		Open: func() (io.ReadCloser, error) { return io.NopCloser(bytes.NewReader(text)), nil },
-	}
-	m.Program = func(string) action.Content { return program }
-	m.Recovery = func(mesh, secret string) error {
-		c.recovery[mesh] = secret
-		return nil
+	for name, h := range c.hosts {
+		before[name] = h.(namespace).look()
 	}
 	steps := Join(c.inv, c.hosts, m)
 	e := &phase.Executor{Hosts: c.hosts}
@@ -225,6 +204,87 @@ func TestRealMeshOfSingleMachines(t *testing.T) {
 			t.Errorf("%s after reset: -before +after:\n%s", name, diff)
 		}
 	}
+}
+
+// moveInto replaces the simulated hosts by those of a laboratory, and returns the configuration that gives them the real meshd.
+func (c *cloud) moveInto(w *netlab.World) *Config {
+	t := c.t
+	t.Helper()
+	meshd, err := meshlab.Build(t.Context(), t.TempDir())
+	if err != nil {
+		t.Fatal(err)
+	}
+	text, err := os.ReadFile(meshd)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for name := range c.hosts {
+		n := namespace{w.Host(name), t}
+		if _, err := n.Run(t.Context(), host.Command{Args: []string{"sh", "-c", privately}, Stdin: strings.NewReader(systemctl)}); err != nil {
+			t.Fatal(err)
+		}
+		c.hosts[name] = n
+	}
+	m := mustFind(t, c)
+	program := action.Content{
+		SHA256: fmt.Sprintf("%x", sha256.Sum256(text)), Size: int64(len(text)),
+		Open: func() (io.ReadCloser, error) { return io.NopCloser(bytes.NewReader(text)), nil },
+	}
+	m.Program = func(string) action.Content { return program }
+	m.Recovery = func(mesh, secret string) error {
+		c.recovery[mesh] = secret
+		return nil
+	}
+	return m
+}
+
+// The control plane is at home, behind a NAT without a forwarded port, so its tickets have only a private address. The worker
+// is a rented server, which does not send to such an address.
+//
+//	a 192.168.1.10 ── router 203.0.113.1 ── b 203.0.113.20
+func TestRentedWorkerJoinsAControlPlaneBehindANAT(t *testing.T) {
+	c := newCloud(t)
+	c.inv.Hosts = c.inv.Hosts[:2]
+	delete(c.hosts, "c")
+	c.inv.Host("a").SSH.Address = "192.168.1.10"
+	c.inv.Host("b").SSH.Address = "203.0.113.20"
+	prefixes := func(text string) []netip.Prefix { return []netip.Prefix{netip.MustParsePrefix(text)} }
+	in := func(net, address string) netlab.Iface {
+		return netlab.Iface{Net: net, Name: net, Addrs: prefixes(address)}
+	}
+	via := func(address string) []netip.Addr { return []netip.Addr{netip.MustParseAddr(address)} }
+	w := netlabtest.Start(t, netlab.Topology{
+		Nets: []netlab.Net{{Name: "home", Prefixes: prefixes("192.168.1.0/24")}, {Name: "wan", Prefixes: prefixes("203.0.113.0/24")}},
+		Hosts: []netlab.HostSpec{
+			{Name: "a", Interfaces: []netlab.Iface{in("home", "192.168.1.10/24")}, Gateways: via("192.168.1.1")},
+			{Name: "router", Interfaces: []netlab.Iface{in("wan", "203.0.113.1/24"), in("home", "192.168.1.1/24")}, Forward: true},
+			{Name: "b", Interfaces: []netlab.Iface{in("wan", "203.0.113.20/24")}, Gateways: via("203.0.113.1")},
+		},
+	})
+	const nat = `table ip home {
+		chain out { type nat hook postrouting priority srcnat; oifname wan masquerade fully-random; }
+		chain in { type filter hook forward priority 0; iifname wan ct state new drop; }
+	}`
+	if _, err := w.Host("router").Run(t.Context(), "nft", nat); err != nil {
+		t.Fatal(err)
+	}
+	m := c.moveInto(w)
+	// The worker is added later, so the control plane does not have it among its seeds.
+	alone := *c.inv
+	alone.Hosts = c.inv.Hosts[:1]
+	e := &phase.Executor{Hosts: c.hosts}
+	if _, err := e.Apply(t.Context(), Join(&alone, c.hosts, m)); err != nil {
+		t.Fatal(err)
+	}
+	later := mustFind(t, c)
+	later.Program = m.Program
+	if _, err := e.Apply(t.Context(), Join(c.inv, c.hosts, later).Without(func(s phase.Step) bool { return s.Host == "a" })); err != nil {
+		t.Fatal(err)
+	}
+	if err := Await(t.Context(), c.inv, c.hosts); err != nil {
+		t.Fatal(err)
+	}
+	c.on("b", "ping", "-n", "-c", "1", "-w", deadline, "-I", "10.77.0.2", "10.77.0.1")
 }
 
 // moveAllHosts gives all hosts new addresses while meshd is stopped, as a cloud's stop and start does. The corrected inventory

@@ -166,6 +166,8 @@ func (h *meshHost) meshd(args []string, stdin string) (string, string, int) {
 		h.Put(meshState+"/certificate", "c", 0o600, 0, 0)
 		m.members[h.Name()] = []string{m.promised[h.Name()]}
 		return "joined mesh lab as gateway " + h.Name() + "\n", "", 0
+	case args[0] == "connect": // only if a join is slow
+		return "", "", 0
 	case args[0] == "ticket" && m.refuses != "":
 		return "", m.refuses, 1
 	case args[0] == "grants" && args[1] == "add":
@@ -384,7 +386,7 @@ func TestWhatKeepsAHostFromJoiningIsNamed(t *testing.T) {
 				c.silent = true
 				c.inv.Hosts = append(c.inv.Hosts, newMember(c))
 			},
-			"d does not reach its issuer a on UDP port 17946", "allow inbound UDP port 17946 on a, also in its provider's firewall",
+			"d and its issuer a do not reach each other on UDP port 17946", "allow inbound UDP port 17946 on one of them, also in its provider's firewall",
 		}, {
 			"name that is taken", func(c *cloud) {
 				c.members["d"] = []string{"192.168.9.0/24"}

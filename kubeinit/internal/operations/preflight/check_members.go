@@ -29,48 +29,24 @@ func (ck *checker) isRevoked(name string) bool {
 	return site != nil && site.Mesh == inventory.MeshNode && r.Facts.Mesh.Excluded != ""
 }
 
-// founderOf returns the host on which mesh.Find founds a new mesh: the first control plane with mesh: node, or else the
-// first such host. The result is empty if no host has mesh: node.
-func founderOf(inv *inventory.Inventory) string {
-	members := inv.Members()
-	if len(members) == 0 {
-		return ""
-	}
-	if at := slices.IndexFunc(members, (*inventory.Host).IsControlPlane); at >= 0 {
-		return members[at].Name
-	}
-	return members[0].Name
-}
-
 // checkMeshPort reports a blocked UDP port of meshd between hosts that have yet to join the mesh. One open direction is enough
-// for a pair of hosts. The exception is the founder of a new mesh: every host must reach the founder, to join through it.
+// for a pair of hosts.
 func (ck *checker) checkMeshPort() {
-	meshExists := slices.ContainsFunc(ck.report.Hosts, func(h HostReport) bool { return h.Facts != nil && h.Facts.Mesh != nil })
-	founder := ""
-	if !meshExists {
-		founder = founderOf(ck.inv)
-	}
 	for i := range ck.report.Outside {
 		p := &ck.report.Outside[i]
 		// back is the index of the reverse direction, or -1 if that direction was not tried.
 		back := slices.IndexFunc(ck.report.Outside, func(o Pair) bool { return o.From == p.To && o.To == p.From })
-		switch {
-		case !allLost(p): // datagrams arrive, or the direction was not measured
-		case p.To == founder:
-			ck.add(check.MeshPortClosed, SeverityError, []string{p.To},
-				fmt.Sprintf("%s does not reach its issuer %s on UDP port %d", p.From, p.To, firewall.MeshPort),
-				ck.openMeshPort(p.To, p.To))
-		case p.From != founder && back > i && allLost(&ck.report.Outside[back]): // back > i reports each pair once
-			ck.add(check.MeshPortClosed, SeverityError, []string{p.From, p.To},
-				fmt.Sprintf("%s and %s do not reach each other on UDP port %d, so the mesh will have no path between them", p.From, p.To, firewall.MeshPort),
-				ck.openMeshPort(p.To, "one of them"))
+		if allLost(p) && back > i && allLost(&ck.report.Outside[back]) { // back > i reports each pair once
+			text := fmt.Sprintf("%s and %s do not reach each other on UDP port %d, so the mesh will have no path between them",
+				p.From, p.To, firewall.MeshPort)
+			ck.add(check.MeshPortClosed, SeverityError, []string{p.From, p.To}, text, ck.openMeshPort(p.To))
 		}
 	}
 }
 
 // openMeshPort returns the fix for a closed UDP port of meshd: the commands for the named host's firewall. If that host has no
-// input filter, the fix is general advice, in which where names the hosts.
-func (ck *checker) openMeshPort(name, where string) string {
+// input filter, the fix is general advice.
+func (ck *checker) openMeshPort(name string) string {
 	var commands []string
 	if f := ck.reports[name].Facts; f != nil {
 		for _, c := range f.InputFilters {
@@ -78,7 +54,8 @@ func (ck *checker) openMeshPort(name, where string) string {
 		}
 	}
 	if commands == nil {
-		return fmt.Sprintf("allow inbound UDP port %d on %s, also in its provider's firewall   # kubeinit check --firewall nft has the rule for the host", firewall.MeshPort, where)
+		return fmt.Sprintf("allow inbound UDP port %d on one of them, also in its provider's firewall"+
+			"   # kubeinit check --firewall nft has the rule for the host", firewall.MeshPort)
 	}
 	return fmt.Sprintf("on %s: %s   # allow it in the provider's firewall too", name, strings.Join(slices.Compact(commands), " && "))
 }

@@ -119,17 +119,6 @@ func TestRevokedMemberIsReportedInPlaceOfItsMissingPaths(t *testing.T) {
 	}
 }
 
-func TestFounderIsTheFirstControlPlaneAlsoAfterAWorker(t *testing.T) {
-	x := newMembers()
-	if got := founderOf(x.inv); got != "node03" {
-		t.Errorf("among workers, the founder is %s, want node03", got)
-	}
-	x.inv.Host("node04").Roles = x.inv.Host("master01").Roles
-	if got := founderOf(x.inv); got != "node04" {
-		t.Errorf("the founder is %s, want the control plane node04", got)
-	}
-}
-
 func TestClosedPortOfMeshdIsNamedBeforeAnyHostJoins(t *testing.T) {
 	closed := func(from, to string) Pair { return Pair{From: from, To: to, Sent: 20, Hops: -1} }
 	open := func(from, to string) Pair { return Pair{From: from, To: to, Sent: 20, Received: 20, Hops: -1} }
@@ -139,7 +128,8 @@ func TestClosedPortOfMeshdIsNamedBeforeAnyHostJoins(t *testing.T) {
 		want    string
 	}{
 		"all open":                  {true, []Pair{open("node04", "node03")}, ""},
-		"the first one is closed":   {true, []Pair{closed("node04", "node03"), open("node03", "node04")}, "mesh-port-closed: node04 does not reach its issuer node03 on UDP port 17946 | allow inbound UDP port 17946 on node03"},
+		"the first one is closed":   {true, []Pair{closed("node04", "node03"), open("node03", "node04")}, ""},
+		"a new mesh has no path":    {true, []Pair{closed("node04", "node03"), closed("node03", "node04")}, "mesh-port-closed: node04 and"},
 		"one of two lets it in":     {false, []Pair{closed("node04", "node03"), open("node03", "node04")}, ""},
 		"neither of two lets it in": {false, []Pair{closed("node04", "node03"), closed("node03", "node04")}, "mesh-port-closed: node04 and node03 do not reach each other on UDP port 17946"},
 		"not measured":              {false, []Pair{{From: "node04", To: "node03", Error: "no answer"}, {From: "node03", To: "node04", Error: "no answer"}}, ""},

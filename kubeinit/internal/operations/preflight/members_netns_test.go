@@ -3,6 +3,7 @@
 package preflight
 
 import (
+	"fmt"
 	"net/netip"
 	"strings"
 	"testing"
@@ -54,8 +55,15 @@ func TestPortOfMeshdIsTriedBeforeAnyHostJoins(t *testing.T) {
 	if found := closed(); len(found) > 0 {
 		t.Errorf("with nothing closed: %q", found)
 	}
-	l.run("w1", "nft", "table inet f { chain c { type filter hook input priority 0; ct state established accept; udp dport 17946 drop; }; }")
-	if found := closed(); len(found) != 1 || !strings.HasPrefix(found[0], "w2 does not reach its issuer w1 on UDP port") {
+	const input = "table inet f { chain c { type filter hook input priority 0; %s udp dport 17946 drop; }; }"
+	l.run("w1", "nft", fmt.Sprintf(input, "ct state established accept;"))
+	if found := closed(); len(found) > 0 {
 		t.Errorf("closed on w1: %q", found)
+	}
+	for _, name := range []string{"w1", "w2"} { // without the rule for replies, because the last check has left a connection
+		l.run(name, "nft", "flush ruleset; "+fmt.Sprintf(input, ""))
+	}
+	if found := closed(); len(found) != 1 || !strings.HasPrefix(found[0], "w2 and w1 do not reach each other on UDP port") {
+		t.Errorf("closed on both: %q", found)
 	}
 }

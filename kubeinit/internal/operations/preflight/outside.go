@@ -59,18 +59,12 @@ func (c *coordinator) measureOutside(ctx context.Context, hosts map[string]host.
 			_ = agents.Introduce(ctx, i) // after a failure, the agent knows no peers and measures nothing
 		}
 	})
-	founder := founderOf(c.inv)
 	for i := range addresses {
 		for j := range i {
 			if !agents.Started(i) || !agents.Started(j) || addresses[i].Is4() != addresses[j].Is4() {
 				continue
 			}
-			// The founder sends second: the other hosts must reach the founder before it has sent anything to them.
-			first, second := i, j
-			if c.inv.Hosts[i].Name == founder {
-				first, second = j, i
-			}
-			c.report.Outside = append(c.report.Outside, c.tryPort(ctx, agents, first, second)...)
+			c.report.Outside = append(c.report.Outside, c.tryPort(ctx, agents, i, j)...)
 		}
 	}
 }

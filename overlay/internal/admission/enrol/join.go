@@ -24,6 +24,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/admission/ca"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/meshdb"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
@@ -73,12 +74,20 @@ func Join(ctx context.Context, store meshtypes.Store, t *trust.Ticket, opts mesh
 		return meshtypes.JoinResult{}, err
 	}
 	seeds, lookupErr := seedsFor(ctx, t, opts)
+	var noSeedErr error // why no address of the ticket is tried
 	if len(seeds) == 0 && len(t.Seeds) > 0 {
-		return meshtypes.JoinResult{}, errors.Join(onlyPrivateError(t), lookupErr)
+		noSeedErr = errors.Join(onlyPrivateError(t), lookupErr)
+	}
+	canBeCalled := opts.Port != 0 // by an issuer behind a NAT
+	if noSeedErr != nil && !canBeCalled {
+		return meshtypes.JoinResult{}, noSeedErr
 	}
 	t = new(*t) // a parsed ticket is immutable
 	t.Seeds = seeds
 	reply, err := request(ctx, t, keys.Identity, opts)
+	if noSeedErr != nil && errors.Is(err, peers.ErrNoPath) {
+		return meshtypes.JoinResult{}, noSeedErr
+	}
 	if err != nil && lookupErr != nil {
 		err = fmt.Errorf("%w; %w", err, lookupErr)
 	}
