@@ -8,6 +8,14 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight"
 )
 
+// showSwap lists a swap partition in /proc/swaps.
+const showSwap = `printf 'Filename\tType\tSize\tUsed\tPriority\n/dev/sda2\tpartition\t2097148\t0\t-2\n' > /run/swaps
+mount --bind /run/swaps /proc/swaps`
+
+// showOldKernel makes uname report a kernel on which check refuses swap. It runs in the root directory of a host.
+const showOldKernel = `printf '#!/bin/sh\n[ "$1" = -r ] && echo 6.1.0 || exec /usr/bin/uname "$@"\n' > usr/local/bin/uname
+chmod 755 usr/local/bin/uname`
+
 // hostFaults are faults of a host itself.
 func hostFaults() []injection {
 	const fakeDate = "printf '#!/bin/sh\\nexec /usr/bin/date -d \"+90 seconds\" \"$@\"\\n' > /usr/local/bin/date; chmod 755 /usr/local/bin/date"
@@ -20,9 +28,9 @@ mount -t tmpfs tmpfs /sys/module; printf '#!/bin/sh\nexit 1\n' > /usr/local/sbin
 		injection{name: "clock ahead", batch: "hosts", how: "`date` on node01 is 90 s ahead", want: []expected{{
 			id: "clock-skew", hosts: "node01", text: "the clock of node01 is 1m30s ahead of that of", fix: "on node01: timedatectl set-ntp true",
 		}}}.script("node01", fakeDate, "rm /usr/local/bin/date"),
-		injection{name: "swap on", batch: "hosts", how: "a file with a swap partition over /proc/swaps of master01", want: []expected{{
+		injection{name: "swap on", batch: "hosts", how: "master01 reports Linux 6.1, and a swap partition", want: []expected{{
 			id: "swap-on", hosts: "master01", text: "master01 has swap on /dev/sda2", fix: "on master01: swapoff -a",
-		}}}.script("master01", "printf 'Filename\\tType\\tSize\\tUsed\\tPriority\\n/dev/sda2\\tpartition\\t2097148\\t0\\t-2\\n' > /run/swaps; mount --bind /run/swaps /proc/swaps", "umount /proc/swaps"),
+		}}}.script("master01", showSwap+"; cd /; "+showOldKernel, "umount /proc/swaps; rm /usr/local/bin/uname"),
 		injection{name: "kubelet of another version", batch: "hosts", how: "kubelet on node02 is 1.33.9", want: []expected{{
 			id: "package-version", hosts: "node02", text: "node02 has kubelet 1.33.9, and the inventory says 1.34", fix: "on node02: apt-get install kubelet=1.34.*",
 		}}}.script("node02", "printf '#!/bin/sh\\necho Kubernetes v1.33.9\\n' > /usr/local/bin/kubelet; chmod 755 /usr/local/bin/kubelet", "rm /usr/local/bin/kubelet"),

@@ -93,7 +93,7 @@ ssh-keygen -q -t ed25519 -N '' -f root/.ssh/id_ed25519
 cp root/.ssh/id_ed25519.pub root/.ssh/authorized_keys
 echo "192.168.10.101 $(cat etc/ssh/ssh_host_ed25519_key.pub)" >root/.ssh/known_hosts
 install "$2" usr/local/bin/kubeinit
-`
+` + showOldKernel
 	out, err := exec.CommandContext(t.Context(), "bash", "-ec", script, "prepareSwapHost", root, program(t, "kubeinit")).CombinedOutput()
 	if len(out) > 0 {
 		t.Logf("%s", out)

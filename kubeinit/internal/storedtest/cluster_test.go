@@ -93,8 +93,9 @@ func installation(t *testing.T, dir string, inv *inventory.Inventory, d plan.Dec
 		in.NoContainerd[h.Name] = true
 	}
 	phases := []phase.Name{phase.Mesh, phase.Prepare, phase.Proxy, phase.Decide, phase.Init, phase.Join, phase.PodNet}
-	all := slices.DeleteFunc(must(steps.All(in))(t), func(s phase.Step) bool {
-		return !slices.Contains(phases, s.Phase) || strings.HasSuffix(s.ID, "/kubeadm-config")
+	all := phase.List(must(steps.All(in))(t)).Without(func(s phase.Step) bool {
+		changesConfigMap := strings.HasSuffix(s.ID, "/kubeadm-config") || strings.HasSuffix(s.ID, "/kubelet-config")
+		return !slices.Contains(phases, s.Phase) || changesConfigMap
 	})
 	for i := range all {
 		all[i].Action = unverified{all[i].Action}

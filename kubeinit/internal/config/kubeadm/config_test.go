@@ -177,7 +177,7 @@ func TestSecretsAreChecked(t *testing.T) {
 // Text from outside must not become structure.
 func TestValuesStayScalars(t *testing.T) {
 	c := minimal()
-	c.ResolvConf = "/x\nfailSwapOn: false\n---\n# "
+	c.ResolvConf = "/x\nreadOnlyPort: 1\n---\n# "
 	c.ImageRepository = "yes"
 	got, err := Init(c, Node{Name: "m", Address: netip.MustParseAddr("2001:db8::1"), ControlPlane: true}, token, CertificateKey{strings.Repeat("1", 64)})
 	if err != nil {
@@ -191,7 +191,7 @@ func TestValuesStayScalars(t *testing.T) {
 		}
 		docs[doc["kind"].(string)] = doc
 	}
-	if len(docs) != 4 || docs["KubeletConfiguration"]["resolvConf"] != c.ResolvConf || len(docs["KubeletConfiguration"]) != 4 {
+	if len(docs) != 4 || docs["KubeletConfiguration"]["resolvConf"] != c.ResolvConf || len(docs["KubeletConfiguration"]) != 5 {
 		t.Errorf("documents: %v", docs)
 	}
 	if docs["InitConfiguration"]["certificateKey"] != strings.Repeat("1", 64) || docs["ClusterConfiguration"]["imageRepository"] != "yes" {

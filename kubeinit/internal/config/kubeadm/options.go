@@ -330,7 +330,8 @@ func (c Cluster) addVolumes(spec, container map[string]any) error {
 // must be absent. kubeinit manages all of the inventory's kubelet options if c.Kubelet is set, and the interval of
 // status reports if c.WorkerLatency is set. Other fields are not in the result, so a running kubelet keeps them.
 func (c Cluster) kubeletFields() map[string]any {
-	out := map[string]any{}
+	// The host may have swap. Pods do not use it, because the kubelet's default is the swap behaviour NoSwap.
+	out := map[string]any{"failSwapOn": false}
 	if c.Kubelet != nil {
 		for _, name := range inventory.KubeletOptions() {
 			out[name] = c.Kubelet[name]

@@ -92,7 +92,7 @@ func TestOptionsOfOthersStay(t *testing.T) {
 	if _, _, diffs, err := c.AmendPod(APIServer, readManifest(t, "options")); err != nil || len(diffs) > 0 {
 		t.Errorf("API server: %v, %v", err, diffs)
 	}
-	kubelet := []byte("kind: KubeletConfiguration\nmaxPods: 70\nimageMinimumGCAge: 0s\n")
+	kubelet := []byte("kind: KubeletConfiguration\nfailSwapOn: false\nmaxPods: 70\nimageMinimumGCAge: 0s\n")
 	if text, diffs, err := c.AmendKubelet(kubelet); err != nil || len(diffs) > 0 || string(text) != string(kubelet) {
 		t.Errorf("kubelet: %v, %v", err, diffs)
 	}
@@ -101,7 +101,8 @@ func TestOptionsOfOthersStay(t *testing.T) {
 func TestKubeletsAndProxiesGetTheirOptions(t *testing.T) {
 	text, diffs, err := withOptions().AmendKubelet([]byte("kind: KubeletConfiguration\nclusterDomain: cluster.local\nimageMinimumGCAge: 0s\nmaxPods: 110\npodPidsLimit: 9\n"))
 	want := []Difference{
-		{"kubelet evictionHard", "", "memory.available: 5%"}, {"kubelet maxPods", "110", "200"}, {"kubelet mergeDefaultEvictionSettings", "", "true"},
+		{"kubelet evictionHard", "", "memory.available: 5%"}, {"kubelet failSwapOn", "", "false"},
+		{"kubelet maxPods", "110", "200"}, {"kubelet mergeDefaultEvictionSettings", "", "true"},
 		{"kubelet nodeStatusUpdateFrequency", "", "20s"}, {"kubelet podPidsLimit", "9", ""},
 	}
 	if diff := cmp.Diff(want, diffs); err != nil || diff != "" || !strings.Contains(string(text), "clusterDomain: cluster.local") {

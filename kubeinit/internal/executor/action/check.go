@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
 	"strings"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
@@ -14,7 +13,7 @@ import (
 
 // Check is a precondition that kubeinit verifies and never changes.
 type Check struct {
-	// Name is shown in plans, such as "no swap".
+	// Name is shown in plans, such as "kernel with nft_queue".
 	Name string
 	// Test returns an error, with a fix (cli.Hint), if the precondition does not hold.
 	Test func(ctx context.Context, h host.Host) error
@@ -36,31 +35,6 @@ func (c Check) Verify(ctx context.Context, h host.Host) error { return c.Test(ct
 
 // Undo has nothing to do.
 func (c Check) Undo(context.Context, host.Host) error { return nil }
-
-// NoSwap checks that the host has no active swap. By default, the kubelet refuses to run with swap.
-func NoSwap() Check {
-	return Check{Name: "no swap", Test: func(ctx context.Context, h host.Host) error {
-		data, err := h.ReadFile(ctx, "/proc/swaps")
-		if errors.Is(err, fs.ErrNotExist) {
-			return nil // a kernel without swap
-		}
-		if err != nil {
-			return err
-		}
-		lines := strings.Split(strings.TrimSpace(string(data)), "\n")
-		if len(lines) < 2 { // only the line with the column titles
-			return nil
-		}
-		var where []string
-		for _, line := range lines[1:] {
-			if f := strings.Fields(line); len(f) > 0 {
-				where = append(where, f[0])
-			}
-		}
-		return cli.Hint(fmt.Errorf("%s: swap is on: %s", h.Name(), strings.Join(where, ", ")),
-			"swapoff -a on "+h.Name()+", and remove the swap lines from its /etc/fstab")
-	}}
-}
 
 // Program is a program that must be installed in a certain version.
 type Program struct {

@@ -460,22 +460,6 @@ func TestSysctlThatTheKernelLacksIsAnError(t *testing.T) {
 	}
 }
 
-func TestNoSwap(t *testing.T) {
-	m := actiontest.New("a")
-	head := "Filename\tType\tSize\tUsed\tPriority\n"
-	for _, ok := range []string{"", head} {
-		if ok != "" {
-			m.Put("/proc/swaps", ok, 0o444, 0, 0)
-		}
-		if result, err := apply(t, m, action.NoSwap()); err != nil || result.Count(phase.StateUnchanged) != 1 {
-			t.Errorf("%q: %v", ok, err)
-		}
-	}
-	m.Put("/proc/swaps", head+"/dev/sda2 partition 1 0 -2\n/swapfile file 1 0 -3\n", 0o444, 0, 0)
-	_, err := apply(t, m, action.NoSwap())
-	wantHint(t, err, "swap is on: /dev/sda2, /swapfile", "swapoff -a on a")
-}
-
 func TestPreinstalledReportsAllErrors(t *testing.T) {
 	m := actiontest.New("a")
 	m.Handle("kubelet", func([]string, []byte) (string, int) { return "Kubernetes v1.37.1\n", 0 })

@@ -163,12 +163,12 @@ var (
 	})
 	SwapAtBoot = Preflight.declare(hostSubject, Check{
 		name:  "swap-at-boot",
-		cause: "Warning: swap is off, but `/etc/fstab` or a service turns it on at the next boot.",
+		cause: "Warning: `/etc/fstab` or a service turns swap on at the next boot, on Linux before 6.4.",
 		fix:   "Comment the line out, or disable the service.",
 	})
 	SwapOn = Preflight.declare(hostSubject, Check{
 		name:  "swap-on",
-		cause: "Swap is on, and the kubelet does not start with swap.",
+		cause: "Swap is on, and Linux before 6.4 can write the Secrets of pods there.",
 		fix:   "Run `swapoff -a`, and disable its fstab lines or units.",
 	})
 	CPUFew = Preflight.declare(hostSubject, Check{

@@ -229,7 +229,7 @@ var alternatives = map[string]string{
 	"basic-auth-file": "OIDC: Kubernetes 1.19 removed it", "insecure-port": "nothing: Kubernetes 1.24 removed it", "insecure-bind-address": "nothing: Kubernetes 1.24 removed it",
 	"admission-control": "enable-admission-plugins: it is deprecated", "experimental-encryption-provider-config": "encryptSecrets: true beside apiServer",
 	"enable-swagger-ui": "nothing: Kubernetes 1.20 removed it", "service-account-api-audiences": "nothing: Kubernetes 1.25 removed it",
-	"cgroupDriver": "nothing: it is systemd", "failSwapOn": "swap that is off", "nodeStatusUpdateFrequency": "workerLatency", "failCgroupV1": "allowCgroupV1",
+	"cgroupDriver": "nothing: it is systemd", "failSwapOn": "nothing: it is false", "nodeStatusUpdateFrequency": "workerLatency", "failCgroupV1": "allowCgroupV1",
 	"resolvConf": "nothing: each host has its own", "clusterDNS": "nothing: kubeadm sets it", "clusterDomain": "dnsDomain", "staticPodPath": "nothing: kubeadm sets it",
 	"cpuManagerPolicy": "nothing: it needs a drained node and its cpu_manager_state removed", "memoryManagerPolicy": "nothing: it needs a drained node and its memory_manager_state removed",
 	"serverTLSBootstrap": "nothing: kubeinit signs the serving certificates", "readOnlyPort": "nothing: the port has no authentication",

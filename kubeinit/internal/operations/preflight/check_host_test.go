@@ -168,6 +168,7 @@ func TestCheckJudgesWhatTheNextStartBrings(t *testing.T) {
 		x := cleanCluster()
 		x.inv.Host("node01").Containerd = "existing"
 		x.withFacts("node01", lines)
+		x.withOldKernel("node01")
 		if got := x.summaries(); want == "" && len(got) > 0 || want != "" && !x.finds(want) {
 			t.Errorf("%q: got %q, want %q", lines, got, want)
 		}

@@ -16,13 +16,25 @@ func (k *hostChecker) requirements() []needs.Need {
 	return needs.Of(k.inv.MinorVersion(), usesNFTables)
 }
 
+// noSwapKernel is the first Linux with the tmpfs option noswap, with which the kubelet keeps the Secrets of pods off the disk.
+const noSwapKernel = "6.4"
+
+// checkSwap reports swap on a kernel that could write Secrets to it. The kubelet itself runs with swap.
+func (k *hostChecker) checkSwap() {
+	if !needs.Older(k.facts.Kernel, noSwapKernel) {
+		return
+	}
+	const why = "Linux before " + noSwapKernel + " can write the Secrets of pods there"
+	if len(k.facts.Swap) > 0 {
+		k.addf(check.SwapOn, SeverityError, disableSwap(k.facts), "has swap on %s, and %s", list(k.facts.Swap), why)
+	} else if sources, fix := swapAtBoot(k.facts); len(sources) > 0 {
+		k.addf(check.SwapAtBoot, SeverityWarning, fix, "turns swap on at the next boot (%s), and %s", list(sources), why)
+	}
+}
+
 // checkKernel checks swap, the cgroup version and controllers, the kernel modules and the kernel's version.
 func (k *hostChecker) checkKernel() {
-	if len(k.facts.Swap) > 0 {
-		k.addf(check.SwapOn, SeverityError, disableSwap(k.facts), "has swap on %s, and kubelet does not start with swap", list(k.facts.Swap))
-	} else if sources, fix := swapAtBoot(k.facts); len(sources) > 0 {
-		k.addf(check.SwapAtBoot, SeverityWarning, fix, "turns swap on at the next boot (%s), and kubelet does not start with swap", list(sources))
-	}
+	k.checkSwap()
 	switch {
 	case k.facts.CgroupVersion == 2: // as Kubernetes wants
 	case k.inv.Cluster.AllowCgroupV1:

@@ -260,13 +260,13 @@ func TestFindings(t *testing.T) {
 			"source-rewritten", fault, "master01,node01", "NAT", "192.168.10.1"},
 		{"asymmetric route", func(x *scenario) { x.pairs("node01", "node03", func(p *Pair) { p.Hops = 4 }) },
 			"route-asymmetric", warning, "node01,node03", "hops from node01 to node03: 4, back: 2", "traceroute"},
-		{"swap", func(x *scenario) { x.facts("node01").Swap = []string{"/dev/sda2 1000"} }, "swap-on", fault, "node01", "/dev/sda2", "on node01: swapoff -a"},
+		{"swap", func(x *scenario) { x.withOldKernel("node01").Swap = []string{"/dev/sda2 1000"} }, "swap-on", fault, "node01", "/dev/sda2", "on node01: swapoff -a"},
 		{"swap on zram", func(x *scenario) {
-			f := x.facts("node01")
+			f := x.withOldKernel("node01")
 			f.Swap, f.SwapUnits = []string{"/dev/zram0 1000"}, []facts.SwapUnit{{Name: "dev-zram0.swap", File: "/run/systemd/generator/dev-zram0.swap"}, {Name: "swapfile.swap", File: "/etc/systemd/system/swapfile.swap"}}
 		}, "swap-on", fault, "node01", "/dev/zram0", "on node01: swapoff -a && systemctl mask 'dev-zram0.swap' && systemctl disable 'swapfile.swap'"},
 		{"swap of a Raspberry Pi", func(x *scenario) {
-			f := x.facts("node01")
+			f := x.withOldKernel("node01")
 			f.Swap, f.Units["dphys-swapfile"] = []string{"/var/swap 1000"}, facts.Unit{Active: "active", Enabled: "enabled"}
 		}, "swap-on", fault, "node01", "/var/swap", "on node01: systemctl disable --now dphys-swapfile && swapoff -a"},
 		{"cgroup v1", func(x *scenario) { x.facts("node01").CgroupVersion = 1 }, "cgroup-v1", fault, "node01", "cgroup v1", "unified_cgroup_hierarchy"},
@@ -479,7 +479,7 @@ func TestFindingsComeWorstFirstAndAlwaysTheSame(t *testing.T) {
 	x.facts("node01").Units = nil
 	x.facts("node02").Firewalls = []string{"ufw"}
 	x.both("s20", "s30", cut)
-	x.facts("node04").Swap = []string{"/swap"}
+	x.withOldKernel("node04").Swap = []string{"/swap"}
 	first := Findings(x.r, inv)
 	var ids []string
 	for _, f := range first {
@@ -535,4 +535,20 @@ func FuzzParseFacts(f *testing.F) {
 			}
 		}
 	})
+}
+
+// withOldKernel gives a host the kernel of Debian 12, and returns the host's facts.
+func (x *scenario) withOldKernel(name string) *facts.Facts {
+	f := x.facts(name)
+	f.Kernel = "6.1.0"
+	return f
+}
+
+func TestSwapIsAcceptedWhereSecretsStayInMemory(t *testing.T) {
+	x := cleanCluster()
+	x.facts("node01").Swap = []string{"/dev/sda2 1000"}
+	x.facts("node02").SwapAtBoot = []string{"/swap.img"}
+	if got := x.summaries(); len(got) > 0 {
+		t.Errorf("with Linux %s: %q", x.facts("node01").Kernel, got)
+	}
 }

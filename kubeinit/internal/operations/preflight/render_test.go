@@ -24,7 +24,7 @@ func faultyReport(inv *inventory.Inventory) *Report {
 	x.pairs("node03", "s10", func(p *Pair) { p.MTU = 1300 })
 	x.pairs("node02", "lb", func(p *Pair) { p.MTU = 0 })
 	x.both("node02", "node03", func(p *Pair) { *p = Pair{From: p.From, To: p.To, Hops: -1, Error: "silent"} })
-	x.facts("node01").Swap = []string{"/dev/sda2 100"}
+	x.withOldKernel("node01").Swap = []string{"/dev/sda2 100"}
 	x.facts("node02").Units = nil
 	return x.r
 }

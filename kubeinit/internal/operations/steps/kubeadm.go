@@ -39,12 +39,15 @@ func (b *Builder) initialise() *credentials {
 func (b *Builder) join(c *credentials) {
 	planes := b.controlPlanes()
 	initialised := b.joined(planes[0])
-	previous := b.steps.Add(phase.Init, planes[0].Name, "kubeadm-config", b.KubeadmConfig(), initialised)
+	// A joining node gets its kubelet's configuration from this ConfigMap. kubeletOptions updates the nodes that have joined.
+	kubelets := &configMap{api: b.api, name: "kubelet-config", key: "kubelet", amend: b.cluster.AmendKubelet}
+	configured := b.steps.Add(phase.Init, planes[0].Name, "kubelet-config", kubelets, initialised)
+	previous := b.steps.Add(phase.Init, planes[0].Name, "kubeadm-config", b.KubeadmConfig(), configured)
 	for _, h := range planes[1:] {
 		previous = b.addKubeadm(phase.JoinCP, b.member(h, c), hostStepsOf(phase.Decide, h.Name), previous)
 		b.steps.Last().Retry = planeRetries
 	}
-	workersMayJoin := initialised
+	workersMayJoin := configured
 	if len(planes) > 1 {
 		workersMayJoin = b.joined(planes[1])
 	}

@@ -86,14 +86,10 @@ func (b *Builder) reconfigureOptions(last string) string {
 	if b.encrypts() { // After the steps above, every API server has the key.
 		last = b.steps.Add(phase.Policy, first, "encrypted", encryption.NewRings(b.api, b.in.Inventory, b.in.Random).Rewrite(), last)
 	}
-	// The ConfigMap is for nodes that join later. The nodes that have joined have their own files, which the loop below updates.
-	kubelets := b.steps.Add(phase.Policy, first, "options-kubelets", &configMap{
-		api: b.api, name: "kubelet-config", key: "kubelet", amend: b.cluster.AmendKubelet,
-	}, last)
 	// A queue orders these steps instead of Needs, so that a node that fails to join does not block the other nodes.
 	oneAtATime := newQueue()
 	for _, h := range b.in.Inventory.Nodes() {
-		b.steps.Add(phase.Policy, h.Name, "options-kubelet", &kubeletOptions{cluster: b.cluster, queue: oneAtATime}, kubelets, b.joined(h))
+		b.steps.Add(phase.Policy, h.Name, "options-kubelet", &kubeletOptions{cluster: b.cluster, queue: oneAtATime}, last, b.joined(h))
 	}
 	b.steps.Add(phase.Policy, first, "options-kube-proxy", &configMap{
 		api: b.api, name: "kube-proxy", key: "config.conf", amend: b.cluster.AmendProxy, daemons: "kube-proxy",

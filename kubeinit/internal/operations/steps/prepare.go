@@ -22,7 +22,6 @@ func (b *Builder) prepare(h *inventory.Host) {
 		return
 	}
 	add := func(name string, a phase.Action) { b.steps.Add(phase.Prepare, h.Name, name, a) }
-	add("swap", action.NoSwap())
 	add("overlay", action.Module{Name: "overlay", FeaturePath: "/sys/module/overlay", Stays: true})
 	add("br_netfilter", action.Module{Name: "br_netfilter", FeaturePath: "/proc/sys/net/bridge", Stays: true})
 	// With IPv6 forwarding, the kernel ignores router advertisements by default, and the host would lose their routes. The

@@ -79,6 +79,7 @@ kind: KubeletConfiguration
 cgroupDriver: systemd
 failCgroupV1: false
 resolvConf: /run/systemd/resolve/resolv.conf
+failSwapOn: false
 nodeStatusUpdateFrequency: 20s
 ---
 apiVersion: kubeproxy.config.k8s.io/v1alpha1
