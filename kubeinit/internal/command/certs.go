@@ -26,7 +26,7 @@ func newCertsRenew() *cobra.Command {
 		Long: `Renew has kubeadm renew all certificates of the named control planes (default: all), and restarts the components
 that use them: one host and one component at a time, each after the previous one is ready. It does not start on a
 host while an etcd member is unhealthy. It also works when all certificates have expired and no API server answers.
-Then it renews the serving certificates of kubelets that have less than a year left. It also replaces a
+Then it renews the serving certificates of kubelets that have less than 18 months left. It also replaces a
 client certificate that a kubelet has failed to rotate.`,
 		RunE: func(cmd *cobra.Command, names []string) error {
 			return cluster.RenewCertificates(cmd.Context(), console(cmd), file, names, breakLock)

@@ -4,6 +4,6 @@
 // Beside the CAs, a cluster has three kinds of certificates:
 //
 //   - kubeadm issues and renews the certificates of a control plane. The components must then restart.
-//   - A kubelet rotates its client certificate by itself. kubeinit steps in only if that rotation has failed.
+//   - A kubelet rotates its client certificate by itself. After an expiry, a worker gets a new one with [Bootstrap].
 //   - kubeinit signs the serving certificate of each kubelet with the cluster's CA.
 package certs

@@ -27,6 +27,7 @@ import (
 // ReloadKubeletServerCertificateFile, on since 1.31).
 const (
 	kubeletCertificate = "/var/lib/kubelet/pki/kubelet.crt"
+	kubeletKey         = "/var/lib/kubelet/pki/kubelet.key"
 	// selfSigned is part of the issuer's name in a kubelet's self-signed certificate (client-go, GenerateSelfSignedCertKey).
 	selfSigned = "-ca@"
 
@@ -34,11 +35,12 @@ const (
 	caKey         = kube.Dir + "/pki/ca.key"
 )
 
-// A serving certificate lasts two years, and is renewed when it has less than one year left. kubeadm's certificates last one
-// year, so the serving certificate always outlasts the control-plane certificates that are renewed with it.
+// A serving certificate lasts two years, and is renewed when it has less than servingReserve left. It therefore outlasts the
+// control-plane certificates that are renewed with it, and a pause of a year (see Bootstrap).
 const (
 	year            = 365 * 24 * time.Hour
 	kubeletLifetime = 2 * year
+	servingReserve  = year + year/2
 )
 
 // Kubelet is the action that gives a kubelet a serving certificate from the cluster's CA, for the
@@ -64,7 +66,7 @@ func (k Kubelet) addresses() []net.IP {
 	return all
 }
 
-// Observe reports a change if the certificate is self-signed, is due for renewal or lacks an address of the node.
+// Observe reports a change if the certificate is self-signed, is due for renewal, or lacks an address or a usage.
 // It leaves a certificate alone that an administrator has configured or signed.
 func (k Kubelet) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
 	change := []phase.Change{{What: k.String(), To: "signed by the cluster's CA"}}
@@ -88,7 +90,8 @@ func (k Kubelet) Observe(ctx context.Context, h host.Host) ([]phase.Change, erro
 	}
 	signedByCluster := cert.CheckSignatureFrom(ca) == nil
 	isMissing := func(a net.IP) bool { return cert.VerifyHostname(a.String()) != nil }
-	if signedByCluster && (servingDue(cert, ca) || slices.ContainsFunc(k.addresses(), isMissing)) {
+	servesOnly := isServing(cert, ca, k.Node.Name) && !slices.Contains(cert.ExtKeyUsage, x509.ExtKeyUsageClientAuth)
+	if signedByCluster && (servingDue(cert, ca) || servesOnly || slices.ContainsFunc(k.addresses(), isMissing)) {
 		return change, nil
 	}
 	return nil, nil
@@ -116,9 +119,10 @@ func (k Kubelet) template(ca *x509.Certificate) *x509.Certificate {
 	template := &x509.Certificate{
 		Subject:  pkix.Name{CommonName: "system:node:" + k.Node.Name, Organization: []string{"system:nodes"}},
 		DNSNames: []string{k.Node.Name}, IPAddresses: k.addresses(),
-		NotBefore: ca.NotBefore, // not the present time, because the workstation's clock may be ahead
-		NotAfter:  time.Now().Add(kubeletLifetime),
-		KeyUsage:  x509.KeyUsageDigitalSignature | x509.KeyUsageKeyEncipherment, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
+		NotBefore:             ca.NotBefore, // not the present time, because the workstation's clock may be ahead
+		NotAfter:              time.Now().Add(kubeletLifetime),
+		KeyUsage:              x509.KeyUsageDigitalSignature | x509.KeyUsageKeyEncipherment,
+		ExtKeyUsage:           []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth}, // the second is for Bootstrap
 		BasicConstraintsValid: true,
 	}
 	if template.NotAfter.After(ca.NotAfter) {
@@ -134,7 +138,7 @@ func (k Kubelet) Verify(ctx context.Context, h host.Host) error { return action.
 func (Kubelet) Undo(context.Context, host.Host) error { return nil }
 
 // RenewKubelets renews the serving certificates of the named nodes (all if names is empty) that
-// have less than a year left. If a node fails, RenewKubelets logs a warning and goes on.
+// are due. If a node fails, RenewKubelets logs a warning and goes on.
 func RenewKubelets(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host, names []string, log func(line string)) {
 	api := kube.NewClient(inv, hosts, "")
 	for _, n := range inv.Nodes() {

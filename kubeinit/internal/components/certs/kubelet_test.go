@@ -8,6 +8,7 @@ import (
 	"crypto/x509/pkix"
 	"encoding/pem"
 	"errors"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -70,12 +71,40 @@ func TestKubeletCertificateIsSignedAndRenewed(t *testing.T) {
 			if _, err := cert.Verify(x509.VerifyOptions{Roots: roots, DNSName: "192.0.2.1"}); err != nil {
 				t.Fatal(err)
 			}
-			if _, err := cert.Verify(x509.VerifyOptions{Roots: roots, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}}); err == nil {
-				t.Fatal("it is a client certificate too")
+			if _, err := cert.Verify(x509.VerifyOptions{Roots: roots, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}}); err != nil {
+				t.Fatalf("after a pause of a year, the node cannot ask for a client certificate: %v", err)
 			}
 			if old, _ := parseCertificate(own); !old.PublicKey.(*ecdsa.PublicKey).Equal(cert.PublicKey) {
 				t.Fatal("it is not for the kubelet's key")
 			}
 		}
 	})
+}
+
+// An invitation's serving certificate stays without client rights. apply adds them on the hosts of the inventory.
+func TestOnlyHostsOfTheInventoryGetClientRightsForTheirServingCertificate(t *testing.T) {
+	h := kubetest.NewPlane(t, "master01")
+	inv, hosts, _ := kubetest.Planes(h)
+	ca, key := selfSign(t, "kubernetes")
+	if err := errors.Join(h.WriteFile(t.Context(), caCertificate, ca, 0o644), h.WriteFile(t.Context(), caKey, key, 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	_, invited, err := NodePairs(t.Context(), kube.NewClient(inv, hosts, ""), &inv.Hosts[0], time.Now().Add(time.Hour))
+	if err := errors.Join(err, h.WriteFile(t.Context(), kubeletCertificate, invited.Certificate, 0o644)); err != nil {
+		t.Fatal(err)
+	}
+	isClient := func() bool {
+		cert, err := readCertificate(t.Context(), h, kubeletCertificate)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return slices.Contains(cert.ExtKeyUsage, x509.ExtKeyUsageClientAuth)
+	}
+	if isClient() {
+		t.Error("the serving certificate of an invitation admits to the API")
+	}
+	RenewKubelets(t.Context(), inv, hosts, nil, func(string) {})
+	if !isClient() {
+		t.Error("a host of the inventory keeps a certificate with which it cannot return")
+	}
 }

@@ -24,11 +24,14 @@ func NodePairs(ctx context.Context, api *kube.Client, node *inventory.Host, unti
 		return client, serving, err
 	}
 	k := Kubelet{Node: node}
-	if serving, err = newPair(ca, k.template(ca.Leaf)); err != nil {
+	// The serving certificate outlasts the invitation, so it must not admit its holder to the API.
+	template := k.template(ca.Leaf)
+	template.ExtKeyUsage = []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth}
+	if serving, err = newPair(ca, template); err != nil {
 		return client, serving, err
 	}
 	// The client certificate has the subject of the serving certificate, but no SANs, and another usage and lifetime.
-	template := k.template(ca.Leaf)
+	template = k.template(ca.Leaf)
 	template.DNSNames, template.IPAddresses = nil, nil
 	template.NotAfter = until
 	template.ExtKeyUsage = []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}

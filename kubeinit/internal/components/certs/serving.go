@@ -27,15 +27,15 @@ import (
 // deleted gets no new certificate. The value of the annotation is PEM in base64.
 const servingAnnotation = "kubeinit/serving-certificate"
 
-// servingDue reports whether a certificate has less than a year left, and a renewal would extend it. No certificate outlasts the CA.
+// servingDue reports whether a certificate is near its end, and a renewal would extend it. No certificate outlasts the CA.
 func servingDue(cert, ca *x509.Certificate) bool {
-	return time.Until(cert.NotAfter) < year && cert.NotAfter.Before(ca.NotAfter)
+	return time.Until(cert.NotAfter) < servingReserve && cert.NotAfter.Before(ca.NotAfter)
 }
 
-// isServing reports whether the CA has signed a certificate for the kubelet of a node, and only for serving.
+// isServing reports whether the CA has signed a certificate with which the kubelet of a node may serve.
 func isServing(cert, ca *x509.Certificate, node string) bool {
 	return cert.CheckSignatureFrom(ca) == nil && cert.Subject.CommonName == "system:node:"+node &&
-		slices.Equal(cert.ExtKeyUsage, []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth})
+		slices.Contains(cert.ExtKeyUsage, x509.ExtKeyUsageServerAuth)
 }
 
 // annotatedCertificate returns the valid serving certificate in a Node's annotation, or nil.
@@ -86,7 +86,7 @@ func exchangeServing(ctx context.Context, h host.Host, log func(line string)) er
 }
 
 // signServing does the control plane's part of a renewal: it renews each certificate in an annotation that is due.
-// It grants no name or address that the CA has not granted to that node before.
+// It grants no name, address or usage that the CA has not granted to that node before.
 func signServing(ctx context.Context, api *kube.Client, log func(line string)) error {
 	nodes, err := kube.List[kubeobj.Node](ctx, api, "nodes")
 	hasAnnotation := func(n kubeobj.Node) bool { return n.Metadata.Annotations[servingAnnotation] != "" }
@@ -105,6 +105,7 @@ func signServing(ctx context.Context, api *kube.Client, log func(line string)) e
 		}
 		template := Kubelet{Node: &inventory.Host{Name: n.Metadata.Name}}.template(ca.Leaf)
 		template.DNSNames, template.IPAddresses = old.DNSNames, old.IPAddresses
+		template.ExtKeyUsage = old.ExtKeyUsage
 		text, err := sign(ca, template, old.PublicKey)
 		if err == nil {
 			log("renewing the serving certificate of the kubelet on " + n.Metadata.Name)

@@ -36,7 +36,7 @@ func TestServingCertificateIsRenewedThroughTheNode(t *testing.T) {
 	}{
 		"due":                  {own: due, signed: true, renewed: true},
 		"expired":              {own: issue(ca, other, "lab7", serving, -oneDay), signed: true, renewed: true},
-		"not due":              {own: issue(ca, other, "lab7", serving, year+oneDay)},
+		"not due":              {own: issue(ca, other, "lab7", serving, servingReserve+oneDay)},
 		"an administrator's":   {own: issue(other, other, "lab7", serving, oneDay)},
 		"another node's":       {own: due, forged: issue(ca, other, "master01", serving, oneDay)},
 		"another CA's":         {own: due, forged: issue(other, other, "lab7", serving, oneDay)},
@@ -79,6 +79,8 @@ func TestServingCertificateIsRenewedThroughTheNode(t *testing.T) {
 		}
 		if c, err := parseCertificate([]byte(now)); tt.renewed && (err != nil || c.VerifyHostname("192.0.2.7") != nil || time.Until(c.NotAfter) < year) {
 			t.Errorf("%s: renewed as %+v, %v", name, c, err)
+		} else if tt.renewed && len(c.ExtKeyUsage) != 1 {
+			t.Errorf("%s: the renewal has added a usage: %v", name, c.ExtKeyUsage)
 		}
 	}
 }

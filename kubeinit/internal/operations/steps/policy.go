@@ -64,7 +64,7 @@ func (b *Builder) policy(secrets *credentials) {
 	}
 }
 
-// configureNodes adds two steps for each node: one updates the Node object, and one provides the kubelet's serving
+// configureNodes adds the steps that update the Node object of each node, and provide the kubelet's serving
 // certificate. configureNodes returns the IDs of the steps for the Node objects.
 func (b *Builder) configureNodes(firstPlane, planesJoined string) (nodeSteps []string) {
 	for _, h := range b.in.Inventory.Nodes() {
@@ -73,6 +73,9 @@ func (b *Builder) configureNodes(firstPlane, planesJoined string) (nodeSteps []s
 		nodeSteps = append(nodeSteps, id)
 		certificate := certs.Kubelet{API: b.api, Node: h, Joins: true}
 		b.steps.Add(phase.Policy, h.Name, "kubelet-certificate", certificate, slices.Clone(needs)...)
+		if !h.IsControlPlane() { // The timer of a control plane signs an expired client certificate itself.
+			b.steps.Add(phase.Policy, h.Name, "kubelet-bootstrap", certs.Bootstrap(b.cluster.Endpoint), b.joined(h))
+		}
 	}
 	return nodeSteps
 }
