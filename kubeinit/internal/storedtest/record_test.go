@@ -23,11 +23,9 @@ import (
 
 var record = flag.String("record", "", "record the data of this source tree as that of the release `VERSION`")
 
-// TestRecord writes testdata/VERSION.zip. It never replaces the data of a release.
+// TestRecord checks that this source tree can be recorded with every file that a release has. With -record, it keeps the
+// data as testdata/VERSION.zip. It never replaces the data of a release.
 func TestRecord(t *testing.T) {
-	if *record == "" {
-		t.Skip("needs -record VERSION")
-	}
 	dir := t.TempDir()
 	ca := kubetest.NewCA(t).PEM()
 	write(t, ca, dir, "ca.crt")
@@ -41,6 +39,18 @@ func TestRecord(t *testing.T) {
 	recordLentNode(t, dir, ca)
 	recordTenant(t, dir)
 
+	for _, name := range must(filepath.Glob("testdata/*.zip"))(t) {
+		earlier := must(zip.OpenReader(name))(t)
+		for _, f := range earlier.File {
+			if _, err := os.Stat(filepath.Join(dir, f.Name)); err != nil {
+				t.Errorf("%s has %s, which is no longer recorded", name, f.Name)
+			}
+		}
+		check(t, earlier.Close())
+	}
+	if *record == "" || t.Failed() {
+		return
+	}
 	file := must(os.OpenFile(filepath.Join("testdata", *record+".zip"), os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600))(t)
 	archive := zip.NewWriter(file)
 	check(t, errors.Join(archive.AddFS(os.DirFS(dir)), archive.Close(), file.Close()))
