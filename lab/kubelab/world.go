@@ -60,7 +60,8 @@ type Options struct {
 	// Services gives each LAN a resolver, and site 10 a registry. The nodes have no images, and pull from the registry as
 	// their mirror.
 	Services bool
-	// Outside puts the operator into a fourth site, which has no other machine, and adds [Stranger]. It needs [Options.Routed].
+	// Outside puts the operator into a fourth site, which has no other machine, and adds a [Stranger] to each other
+	// site. It needs [Options.Routed].
 	Outside bool
 	// VM reserves the address of a machine in QEMU, which [World.StartVM] boots.
 	VM bool
@@ -176,7 +177,7 @@ func (w *World) build(ctx context.Context, layer string) error {
 	}
 	for _, spec := range topology.Hosts {
 		switch {
-		case spec.Name == operatorName, spec.Name == VMName, spec.Name == Stranger:
+		case spec.Name == operatorName, spec.Name == VMName, strings.HasPrefix(spec.Name, strangerPrefix):
 		case slices.Contains(topology.Routers(), spec.Name), slices.Contains(PairGateways, spec.Name):
 			w.routers[spec.Name] = w.newRouter(spec.Name)
 		case strings.HasPrefix(spec.Name, servicesPrefix):
@@ -216,7 +217,15 @@ func each(all []*Host, step func(*Host) error) error {
 const operatorName = "operator"
 
 // Stranger is a host of [World.Net] in the LAN of site 10 that belongs to no cluster and no mesh.
-const Stranger = "stranger"
+const Stranger = strangerPrefix + "10"
+
+const strangerPrefix = "stranger"
+
+// StrangerBeside returns the host like [Stranger] that shares the LAN of h. It needs [Options.Outside].
+func (w *World) StrangerBeside(h *Host) *netlab.Host {
+	site := h.Addr().As4()[2]
+	return w.net.Host(fmt.Sprint(strangerPrefix, site))
+}
 
 // topology is the reference deployment with the machines that the options name, and the operator.
 func (w *World) topology() netlab.Topology {
@@ -228,10 +237,12 @@ func (w *World) topology() netlab.Topology {
 	sites := []byte{10, 20, 30}
 	operatorSite := sites[0]
 	if w.options.Outside {
+		for _, site := range sites {
+			t.Hosts = append(t.Hosts, lanHost(fmt.Sprint(strangerPrefix, site), site, 66))
+		}
 		operatorSite = 40
 		sites = append(sites, operatorSite)
 		t.AddSite(netlab.Site{Number: int(operatorSite)})
-		t.Hosts = append(t.Hosts, lanHost(Stranger, 10, 66))
 	}
 	if w.options.Routed {
 		routeDirectly(&t)
