@@ -85,10 +85,12 @@ func (c *cluster) addWebToScan(s *exposureScan) {
 
 func refusesPoliciesAndAnonymousClients(t *testing.T, c *cluster) {
 	const policy = `{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: all}, spec: {podSelector: {}}}`
-	if out := c.exec("master01", "printf -- '---\\n%s' '"+policy+"' | kubectl create -f - 2>&1; true"); !strings.Contains(out, "networkPolicy: true") {
+	out := c.exec("master01", "printf -- '---\\n%s' '"+policy+"' | kubectl create -f - 2>&1; true")
+	if !strings.Contains(out, "networkPolicy: true") {
 		t.Errorf("a NetworkPolicy that nothing enforces: %s", out)
 	}
-	for path, want := range map[string]string{"/readyz": "200", "/version": "401", "/api/v1/namespaces/kube-public/configmaps/cluster-info": "401"} {
+	const clusterInfo = "/api/v1/namespaces/kube-public/configmaps/cluster-info"
+	for path, want := range map[string]string{"/readyz": "200", "/version": "401", clusterInfo: "401"} {
 		if got := c.on("node01", "curl -ks -o /dev/null -w '%{http_code}' https://"+exposedAPI.String()+path); got != want {
 			t.Errorf("an anonymous client gets the status %s for %s, want %s", got, path, want)
 		}

@@ -71,7 +71,8 @@ func TestKubeletCertificateIsSignedAndRenewed(t *testing.T) {
 			if _, err := cert.Verify(x509.VerifyOptions{Roots: roots, DNSName: "192.0.2.1"}); err != nil {
 				t.Fatal(err)
 			}
-			if _, err := cert.Verify(x509.VerifyOptions{Roots: roots, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}}); err != nil {
+			asClient := x509.VerifyOptions{Roots: roots, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}}
+			if _, err := cert.Verify(asClient); err != nil {
 				t.Fatalf("after a pause of a year, the node cannot ask for a client certificate: %v", err)
 			}
 			if old, _ := parseCertificate(own); !old.PublicKey.(*ecdsa.PublicKey).Equal(cert.PublicKey) {

@@ -194,8 +194,8 @@ func (m *membership) join(ctx context.Context, h host.Host, log func(string)) er
 	call.Go(func() { m.callFromIssuer(calling) })
 	out, err = h.Run(ctx, host.Command{Args: []string{"meshd", "join", "-"}, Stdin: strings.NewReader(out.Stdout), Output: log})
 	if _, failed := errors.AsType[*host.ExitError](err); failed && issuerUnreachable.MatchString(out.Stderr) {
-		return cli.Hint(fmt.Errorf("%s and its issuer %s do not reach each other on UDP port %d: %w", h.Name(), m.issuer.Name(), meshPort, err),
-			fmt.Sprintf("allow inbound UDP port %d on one of them, also in its provider's firewall", meshPort))
+		err = fmt.Errorf("%s and its issuer %s do not reach each other on UDP port %d: %w", h.Name(), m.issuer.Name(), meshPort, err)
+		return cli.Hint(err, fmt.Sprintf("allow inbound UDP port %d on one of them, also in its provider's firewall", meshPort))
 	}
 	return err
 }

@@ -220,7 +220,8 @@ func (c *cloud) moveInto(w *netlab.World) *Config {
 	}
 	for name := range c.hosts {
 		n := namespace{w.Host(name), t}
-		if _, err := n.Run(t.Context(), host.Command{Args: []string{"sh", "-c", privately}, Stdin: strings.NewReader(systemctl)}); err != nil {
+		prepare := host.Command{Args: []string{"sh", "-c", privately}, Stdin: strings.NewReader(systemctl)}
+		if _, err := n.Run(t.Context(), prepare); err != nil {
 			t.Fatal(err)
 		}
 		c.hosts[name] = n

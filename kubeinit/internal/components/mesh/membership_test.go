@@ -386,7 +386,8 @@ func TestWhatKeepsAHostFromJoiningIsNamed(t *testing.T) {
 				c.silent = true
 				c.inv.Hosts = append(c.inv.Hosts, newMember(c))
 			},
-			"d and its issuer a do not reach each other on UDP port 17946", "allow inbound UDP port 17946 on one of them, also in its provider's firewall",
+			"d and its issuer a do not reach each other on UDP port 17946",
+			"allow inbound UDP port 17946 on one of them, also in its provider's firewall",
 		}, {
 			"name that is taken", func(c *cloud) {
 				c.members["d"] = []string{"192.168.9.0/24"}

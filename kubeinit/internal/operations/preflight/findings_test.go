@@ -260,7 +260,8 @@ func TestFindings(t *testing.T) {
 			"source-rewritten", fault, "master01,node01", "NAT", "192.168.10.1"},
 		{"asymmetric route", func(x *scenario) { x.pairs("node01", "node03", func(p *Pair) { p.Hops = 4 }) },
 			"route-asymmetric", warning, "node01,node03", "hops from node01 to node03: 4, back: 2", "traceroute"},
-		{"swap", func(x *scenario) { x.withOldKernel("node01").Swap = []string{"/dev/sda2 1000"} }, "swap-on", fault, "node01", "/dev/sda2", "on node01: swapoff -a"},
+		{"swap", func(x *scenario) { x.withOldKernel("node01").Swap = []string{"/dev/sda2 1000"} },
+			"swap-on", fault, "node01", "/dev/sda2", "on node01: swapoff -a"},
 		{"swap on zram", func(x *scenario) {
 			f := x.withOldKernel("node01")
 			f.Swap, f.SwapUnits = []string{"/dev/zram0 1000"}, []facts.SwapUnit{{Name: "dev-zram0.swap", File: "/run/systemd/generator/dev-zram0.swap"}, {Name: "swapfile.swap", File: "/etc/systemd/system/swapfile.swap"}}
