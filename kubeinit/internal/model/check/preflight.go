@@ -65,12 +65,12 @@ var (
 	ProxyUnused = Preflight.declare(packageSubject, Check{
 		name:  "proxy-unused",
 		cause: "Warning: `/etc/environment` has an HTTPS proxy, and containerd has none.",
-		fix:   "Set the site's [`httpProxy`](../kubernetes/hosts.md#http-proxies).",
+		fix:   "Set the site's [`httpProxy`](../kubernetes/install.md#http-proxies).",
 	})
 	Leftovers = Preflight.declare(packageSubject, Check{
 		name: "leftovers",
-		cause: "The host has files of another cluster, or [its journal or CA](kubeinit-safety.md#proof-of-ownership) is of another " +
-			"cluster.",
+		cause: "The host has files of another cluster, or [its journal or CA](../kubernetes/operations.md#proof-of-ownership) " +
+			"is of another cluster.",
 		fix: "Only if that cluster is no longer needed, run `kubeadm reset -f`, and remove the files.",
 	})
 )
@@ -269,7 +269,7 @@ var (
 	FirewallForwardDrop = Preflight.declare(addressSubject, Check{
 		name:  "firewall-forward-drop",
 		cause: "A forward chain drops or rejects by default.",
-		fix:   "Run the printed [commands](../kubernetes/hosts.md#firewalls).",
+		fix:   "Run the printed [commands](../kubernetes/install.md#firewalls).",
 	})
 	FirewallActive = Preflight.declare(addressSubject, Check{
 		name:  "firewall-active",
