@@ -305,7 +305,8 @@ func (m *migration) compare(want, before map[string]string) {
 		m.must(err)
 		m.leaked += packets
 		if packets > 0 {
-			m.t.Errorf("%d packets have left router %d in clear", packets, n)
+			flows := mustRun(m.t, m.Lab, routerName(n), "nft", "list set ip site leaks")
+			m.t.Errorf("%d packets have left router %d in clear:\n%s", packets, n, flows)
 		}
 	}
 }

@@ -138,8 +138,10 @@ func (w *routers) filter(n int) {
 	}'`, o[0], o[1], n, closedPort, translatedPort, openPort)
 	w.shell(n, `%s; nft 'table ip site {
 		counter clear {}
+		set leaks { typeof ip saddr . ip daddr . ip protocol . th sport . th dport; flags dynamic; counter; }
 		chain leave { type filter hook postrouting priority 500;
-			udp sport 17946 accept; oifname eth0 ip daddr 192.168.0.0/16 counter name clear; }
+			udp sport 17946 accept; oifname eth0 ip daddr 192.168.0.0/16 counter name clear \
+				add @leaks { ip saddr . ip daddr . ip protocol . th sport . th dport }; }
 		chain line { type filter hook prerouting priority -300; }
 	}'`, rules)
 	if w.placed[n] == besideRouter {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
@@ -29,6 +30,10 @@ func (s *Service) UpdateBypass(ctx context.Context) {
 	if ctx.Err() != nil || errors.Is(err, hostnet.ErrClosed) {
 		return
 	}
+	fails := err != nil
+	if s.bypassFails.Swap(fails) != fails && !changed {
+		s.cfg.Listener.BypassChanged() // ExpectsBypass has another result
+	}
 	if changed {
 		// An endpoint with another route may need another source address, and may have become reachable.
 		before, after := hostRoutes(facts.Bypass), hostRoutes(s.cfg.Host.Facts().Bypass)
@@ -40,6 +45,20 @@ func (s *Service) UpdateBypass(ctx context.Context) {
 	}
 	s.cfg.Report.WarnIf(check.BypassRoutes,
 		"gateways with an endpoint inside a prefix of the mesh may be unreachable; fix: ip route add THEIR-ADDRESS via ROUTER", err)
+}
+
+// ExpectsBypass reports whether the next UpdateBypass gives a validated endpoint or a seed its bypass route.
+func (s *Service) ExpectsBypass(e netip.AddrPort) bool {
+	rules := s.rules()
+	addr := e.Addr().Unmap()
+	hasRoute := len(s.cfg.Host.Facts().BypassTo(cidr.Host(addr))) > 0
+	return hasRoute && !s.bypassFails.Load() && rules.plausible(e, true) && s.needsBypass(rules, addr)
+}
+
+// needsBypass reports whether an address lies in a granted prefix. On a managed host, the prefixes of former members have
+// unreachable routes, which need a bypass too.
+func (s *Service) needsBypass(r rules, a netip.Addr) bool {
+	return r.insideMesh(a) || s.cfg.Host.Managed() && s.cfg.Registry.OnceGranted(a)
 }
 
 // probeRerouted updates and probes the candidates of each peer that has an endpoint for which rerouted is true.
@@ -70,13 +89,7 @@ func (s *Service) seenAt(id trust.GatewayID) (out []netip.AddrPort) {
 func (s *Service) endpointsInsideMesh() []netip.Addr {
 	rules := s.rules()
 	found := make(map[netip.Addr]bool)
-	inside := func(a netip.Addr) bool {
-		if rules.insideMesh(a) {
-			return true
-		}
-		// On a managed host, the prefixes of former members have unreachable routes, which need a bypass too.
-		return s.cfg.Host.Managed() && s.cfg.Registry.OnceGranted(a)
-	}
+	inside := func(a netip.Addr) bool { return s.needsBypass(rules, a) }
 	add := func(e netip.AddrPort, trusted bool) {
 		if a := e.Addr().Unmap(); rules.plausible(e, trusted) && inside(a) {
 			found[a] = true

@@ -96,6 +96,7 @@ type Service struct {
 	routes       routeCache
 	seedsChanged loop.Trigger
 	reachable    atomic.Bool // see Reachable
+	bypassFails  atomic.Bool // the last UpdateBypass has had an error
 	uplinks      string      // the source addresses and default routes at the last CheckRoaming; used only there
 }
 

@@ -1,6 +1,8 @@
 package reconcile
 
 import (
+	"context"
+	"errors"
 	"fmt"
 	"net/netip"
 	"os"
@@ -10,9 +12,11 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/discovery"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
 	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
@@ -149,6 +153,38 @@ func TestPrefixStaysUnreachableWhileItMoves(t *testing.T) {
 		f.c.SetAttachedPrefixes(nil)
 		f.mustHold(t, "after the loss of an attached prefix", with)
 	})
+}
+
+// uplinkHost has a default route and no bypass route, and refuses to install one.
+type uplinkHost struct{ router.Host }
+
+func (uplinkHost) Keeps(netip.Addr, netip.Prefix) bool { return false }
+
+func (uplinkHost) Facts() hostnet.Facts {
+	route := hostnet.HostRoute{Prefix: netip.MustParsePrefix("0.0.0.0/0"), Interface: "wan0", NextHop: netip.MustParseAddr("192.0.2.1")}
+	return hostnet.Facts{Interfaces: []hostnet.Interface{{Name: "wan0", Up: true}}, Routes: hostnet.NewRouteTable(route)}
+}
+
+func (uplinkHost) SetBypass(context.Context, hostnet.Facts, []netip.Addr, []netip.Prefix) (bool, error) {
+	return false, errors.ErrUnsupported
+}
+
+type bypassListener struct{ discovery.Listener }
+
+func (bypassListener) BypassChanged() {}
+
+func TestPrefixStaysUnreachableUntilAnEndpointInItHasItsBypass(t *testing.T) {
+	f := newFixture(t)
+	host := uplinkHost{f.host}
+	f.c.cfg.Host = host
+	f.c.cfg.Discovery = discovery.New(discovery.Config{
+		Self: f.Self, Host: host, Port: f.stub, Registry: f.Registry, Revocations: f.Revocations, Peers: f.Table, Report: f.Report,
+		Listener: bypassListener{},
+	})
+	f.SetPath(f.two.ID, "10.2.0.1:17946", true)
+	f.mustHold(t, "before the bypass", "[10.2.0.0/16]")
+	f.c.cfg.Discovery.UpdateBypass(t.Context())
+	f.mustHold(t, "on a host without policy routing", "[]")
 }
 
 func TestPrefixOfAnExpiredSiteStaysUnreachableForYears(t *testing.T) {
