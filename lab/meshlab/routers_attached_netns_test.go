@@ -63,6 +63,7 @@ func TestRoutersGetTheirOwnGateway(t *testing.T) {
 		m.must(err)
 	}
 	m.planned("join", func() {
+		m.follow(2, "1.", "nft")
 		follow("Prepare the gateway", "join", follow("Prepare the gateway", "ticket", ""))
 		follow("Prepare the gateway", "systemctl", "")
 		mustPrint(t, m.Lab, "gw2", "2 of 2 other gateways up", m.Program()+" health")
