@@ -51,8 +51,14 @@ func (s *scripted) backedUp(output string) {
 const third = `,{"Status":{"header":{"member_id":3}}}`
 
 func healthy(t *testing.T) *scripted {
-	in := kubetest.Reference(t, nil)
-	s := &scripted{t: t, Config: Config{File: "cluster.yaml", Inventory: in.Inventory, Hosts: in.Hosts, Decisions: &in.Decisions}}
+	s := healthyWith(t, nil)
+	s.t = t
+	return s
+}
+
+func healthyWith(t testing.TB, change func(*inventory.Inventory)) *scripted {
+	in := kubetest.Reference(t, change)
+	s := &scripted{Config: Config{File: "cluster.yaml", Inventory: in.Inventory, Hosts: in.Hosts, Decisions: &in.Decisions}}
 	s.Programs = map[string]steps.Program{}
 	for _, h := range in.Inventory.Nodes() {
 		s.Programs[h.Name] = steps.Program(kubetest.Program())

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io/fs"
 	"slices"
+	"sync"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
@@ -44,28 +45,8 @@ func (k *checker) checkNetwork(ctx context.Context) {
 		k.add(check.NotChecked, warning, "", text, k.kubeinit("apply"))
 		return
 	}
-	programs := map[string]string{} // the path of kubeinit on each node that takes part in the tests
-	for _, n := range k.state.Nodes {
-		switch {
-		case !n.Ready || !n.Listed || n.EndpointError != "": // The node is left out. If that is a fault, checkNode reports it.
-		case !k.Decisions.NodeRanges[n.Name].IsValid():
-			k.add(check.NotChecked, warning, n.Name, "the pod network and DNS were not tested on "+n.Name+", which apply has not finished",
-				k.kubeinit("apply"))
-		default:
-			h := k.Hosts[n.Name]
-			file, err := ensureProgram(ctx, h, k.Programs[n.Name])
-			if err != nil {
-				k.add(check.NotChecked, warning, n.Name, fmt.Sprintf("the pod network and DNS were not tested on %s: %v", n.Name, err),
-					k.kubeinit("apply"))
-				continue
-			}
-			programs[n.Name] = file
-			isTemporaryCopy := file != k.Programs[n.Name].Path()
-			if isTemporaryCopy {
-				defer h.Remove(context.WithoutCancel(ctx), file) //nolint:errcheck // reset removes a copy that stays
-			}
-		}
-	}
+	programs := k.ensurePrograms(ctx)
+	defer k.removeCopies(context.WithoutCancel(ctx), programs)
 	// The tests get an inventory without the nodes that do not take part.
 	inv := *k.Inventory
 	inv.Hosts = slices.DeleteFunc(slices.Clone(inv.Hosts), func(h inventory.Host) bool { return h.IsNode() && programs[h.Name] == "" })
@@ -75,6 +56,45 @@ func (k *checker) checkNetwork(ctx context.Context) {
 	})
 	k.addErrors(check.PodNetwork, pods)
 	k.addErrors(check.Service, services)
+}
+
+// ensurePrograms returns the path of kubeinit on each node that takes part in the tests. It asks all nodes at once.
+func (k *checker) ensurePrograms(ctx context.Context) map[string]string {
+	// A node that is not usable is left out. If that is a fault, checkNode reports it.
+	usable := slices.DeleteFunc(slices.Clone(k.state.Nodes), func(n Node) bool { return !n.Ready || !n.Listed || n.EndpointError != "" })
+	isFinished := func(n Node) bool { return k.Decisions.NodeRanges[n.Name].IsValid() }
+	files, errs := make([]string, len(usable)), make([]error, len(usable))
+	var wg sync.WaitGroup
+	for i, n := range usable {
+		if isFinished(n) {
+			wg.Go(func() { files[i], errs[i] = ensureProgram(ctx, k.Hosts[n.Name], k.Programs[n.Name]) })
+		}
+	}
+	wg.Wait()
+	programs := map[string]string{}
+	for i, n := range usable {
+		untested := "the pod network and DNS were not tested on " + n.Name
+		switch {
+		case !isFinished(n):
+			k.add(check.NotChecked, warning, n.Name, untested+", which apply has not finished", k.kubeinit("apply"))
+		case errs[i] != nil:
+			k.add(check.NotChecked, warning, n.Name, fmt.Sprintf("%s: %v", untested, errs[i]), k.kubeinit("apply"))
+		default:
+			programs[n.Name] = files[i]
+		}
+	}
+	return programs
+}
+
+// removeCopies removes those programs that ensureProgram has uploaded.
+func (k *checker) removeCopies(ctx context.Context, programs map[string]string) {
+	var wg sync.WaitGroup
+	for name, file := range programs {
+		if file != k.Programs[name].Path() {
+			wg.Go(func() { _ = k.Hosts[name].Remove(ctx, file) }) // reset removes a copy that stays
+		}
+	}
+	wg.Wait()
 }
 
 // addErrors adds a finding for err, or for each error in err if it is a result of errors.Join. It adds nothing for nil.

@@ -36,7 +36,7 @@ type Cluster struct {
 
 // Reference returns the inventory reference.yaml of package inventory, with a round-trip
 // time of 10 ms between all nodes. change, which may be nil, edits the inventory first.
-func Reference(t *testing.T, change func(*inventory.Inventory)) Cluster {
+func Reference(t testing.TB, change func(*inventory.Inventory)) Cluster {
 	t.Helper()
 	file := "../../model/inventory/testdata/reference.yaml"
 	text, err := os.ReadFile(file)
@@ -109,7 +109,7 @@ func Planes(planes ...host.Host) (inv *inventory.Inventory, hosts map[string]hos
 }
 
 // NewPlane returns a fake control plane that has admin.conf, and whose API is ready.
-func NewPlane(t *testing.T, name string) *hosttest.Fake {
+func NewPlane(t testing.TB, name string) *hosttest.Fake {
 	t.Helper()
 	h := hosttest.NewFake(name)
 	if err := h.WriteFile(t.Context(), "/etc/kubernetes/admin.conf", []byte("x"), 0o600); err != nil {
