@@ -89,14 +89,16 @@ func (t *Trust) TryPolicy(file, text string, f Flow) (Verdict, error) {
 	return t.m.acl.Try(file, text, f)
 }
 
-// PolicyBoundaries returns the addresses at which the verdict of an ACL may change. For each prefix in routes or in a
-// rule, these are the first address of the prefix and the first address after the prefix. A text with syntax errors
-// contributes no addresses.
-func PolicyBoundaries(text string, routes ...netip.Prefix) (boundaries []netip.Addr) {
+// PolicyBoundaries returns the addresses at which the verdict of an ACL for a port may change. For each prefix in routes
+// or in a rule for that port, these are the first address of the prefix and the first address after the prefix. A text
+// with syntax errors contributes no addresses.
+func PolicyBoundaries(text string, port uint16, routes ...netip.Prefix) (boundaries []netip.Addr) {
 	rules, _ := policy.Parse("", text) // CheckPolicy and TryPolicy report the syntax errors
 	prefixes := slices.Clone(routes)
 	for _, r := range rules {
-		prefixes = append(prefixes, r.From.Prefix, r.To.Prefix)
+		if allPorts := r.Low == 0; allPorts || (r.Low <= port && port <= r.High) {
+			prefixes = append(prefixes, r.From.Prefix, r.To.Prefix)
+		}
 	}
 	for _, p := range prefixes {
 		if !p.IsValid() { // this side of the rule names no prefix

@@ -22,13 +22,13 @@ const maxFlows = 4096
 // 10.1.0.0/16 and a rule for 10.1.5.0/24 is tested with 10.1.0.1, 10.1.5.0 and 10.1.6.0.
 //
 // The flows use these addresses, and the overlay addresses, which are the gateways' own addresses in the mesh.
-// Together the flows match every rule of the policy that applies between src and dst.
-func flowsBetween(s ctl.Status, policy, src, dst string) (flows []core.Flow, _ error) {
+// Together the flows match every rule of the policy that applies between src and dst, to that port.
+func flowsBetween(s ctl.Status, policy, src, dst string, port uint16) (flows []core.Flow, _ error) {
 	var routes []netip.Prefix
 	for _, r := range s.Routes {
 		routes = append(routes, r.Prefix)
 	}
-	boundaries := core.PolicyBoundaries(policy, routes...)
+	boundaries := core.PolicyBoundaries(policy, port, routes...)
 	sources, sourceGateways, badSource := hostAddresses(s, boundaries, src)
 	destinations, destinationGateways, badDestination := hostAddresses(s, boundaries, dst)
 	if err := errors.Join(badSource, badDestination); err != nil {

@@ -19,10 +19,11 @@ func TestSiteStandsForEveryPartOfItsPrefixes(t *testing.T) {
 		{"", "a", "b", "10.1.0.1>10.2.1.0 10.1.0.1>10.9.0.7"},
 		{"deny from any to 10.2.5.0/24 # 10.2.7.7", "10.1.0.9", "b", "10.1.0.9>10.2.1.0 10.1.0.9>10.2.5.0 10.1.0.9>10.2.6.0 10.1.0.9>10.9.0.7"},
 		{"deny from 10.1.0.255 to 0.0.0.0/0", "a", "c", "10.1.0.1>10.2.0.1 10.1.0.255>10.2.0.1"},
+		{"deny from 10.1.0.255 to any tcp 20-22\ndeny from 10.1.0.7 to any tcp 23", "a", "c", "10.1.0.1>10.2.0.1 10.1.0.255>10.2.0.1"},
 		{"", "fd01::1", "site:b", "fd01::1>fd00::1"},
 		{"", "fd01::1", "a", ""},
 	} {
-		flows, err := flowsBetween(s, tt.policy, tt.src, tt.dst)
+		flows, err := flowsBetween(s, tt.policy, tt.src, tt.dst, 22)
 		var got []string
 		for _, f := range flows {
 			got = append(got, fmt.Sprintf("%v>%v", f.From, f.To))

@@ -89,7 +89,7 @@ func testFlow(cmd *cobra.Command, client *ctl.Client, args []string, file string
 		printWarningBlock(cmd.ErrOrStderr(), warnings, false)
 		req.Policy = &draft
 	}
-	flows, err := flowsToTest(cmd, client, req.Policy, args[0], args[1])
+	flows, err := flowsToTest(cmd, client, req, args[0], args[1])
 	if err != nil {
 		return none, err
 	}
@@ -125,8 +125,8 @@ func inMesh(w io.Writer, m core.PrefixMap, word string) string {
 	return addr.String()
 }
 
-// flowsToTest returns at least one flow from SRC to DST. draft is nil for the policy in effect.
-func flowsToTest(cmd *cobra.Command, client *ctl.Client, draft *ctl.Text, src, dst string) ([]core.Flow, error) {
+// flowsToTest returns at least one flow from SRC to DST, for the port and the policy of req.
+func flowsToTest(cmd *cobra.Command, client *ctl.Client, req ctl.FlowTest, src, dst string) ([]core.Flow, error) {
 	s, err := client.Status(cmd.Context())
 	if err != nil {
 		return nil, err
@@ -138,14 +138,15 @@ func flowsToTest(cmd *cobra.Command, client *ctl.Client, draft *ctl.Text, src, d
 		return []core.Flow{{From: from, To: to}}, nil
 	}
 	// The sample addresses of a site depend on the prefixes in the rules.
-	if draft == nil {
+	draft := req.Policy
+	if draft == nil { // the policy in effect
 		current, err := ctl.Policy.Do(cmd.Context(), client, ctl.None{})
 		if err != nil {
 			return nil, err
 		}
 		draft = &ctl.Text{Text: current.Text}
 	}
-	flows, err := flowsBetween(s, draft.Text, src, dst)
+	flows, err := flowsBetween(s, draft.Text, src, dst, req.Port)
 	if err == nil {
 		fmt.Fprintf(cmd.ErrOrStderr(), "testing from %v to %v%s\n", flows[0].From, flows[0].To, when(len(flows) > 1, fmt.Sprintf(", and %d more", len(flows)-1)))
 	}
