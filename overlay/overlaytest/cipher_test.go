@@ -11,11 +11,12 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/udp"
 )
 
-func needAES(t *testing.T) {
-	t.Helper()
-	if !aesgcm.Available() {
-		t.Skip("this CPU has no AES instructions")
+// bestCipher is the cipher between two gateways with the default settings on this CPU.
+func bestCipher() core.Cipher {
+	if aesgcm.Available() {
+		return core.CipherAES256GCM
 	}
+	return core.CipherChaCha20Poly1305
 }
 
 // encrypts is the condition that two gateways both send with a cipher.
@@ -24,7 +25,6 @@ func (w *pathWorld) encrypts(i, j int, cipher core.Cipher) func() bool {
 }
 
 func TestCipherFollowsTheSettingOfEachRun(t *testing.T) {
-	needAES(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		var plain atomic.Bool
@@ -40,8 +40,8 @@ func TestCipherFollowsTheSettingOfEachRun(t *testing.T) {
 		defer w.Close()
 		w.StartAll()
 		w.MustConverge(time.Minute)
-		for _, want := range []core.Cipher{core.CipherChaCha20Poly1305, core.CipherAES256GCM} {
-			plain.Store(want == core.CipherChaCha20Poly1305)
+		for run, want := range []core.Cipher{core.CipherChaCha20Poly1305, bestCipher()} {
+			plain.Store(run == 0)
 			if err := w.Gateway(2).Stop(); err != nil {
 				t.Fatal(err)
 			}
@@ -49,7 +49,7 @@ func TestCipherFollowsTheSettingOfEachRun(t *testing.T) {
 				t.Fatal(err)
 			}
 			w.await(10*time.Second, string(want), w.encrypts(1, 2, want))
-			w.holds(10*time.Second, "AES between the others", w.encrypts(0, 1, core.CipherAES256GCM))
+			w.holds(10*time.Second, "the best cipher between the others", w.encrypts(0, 1, bestCipher()))
 			w.allArrive(5)
 			if n := w.Gateway(2).Mesh().Status().Counters["datapath.authentication"]; n != 0 {
 				t.Errorf("%s: %d messages came under a cipher that the gateway lacks", want, n)
@@ -59,19 +59,18 @@ func TestCipherFollowsTheSettingOfEachRun(t *testing.T) {
 }
 
 func TestFilterThatDropsOnlyAESMakesThePairUseChaCha20(t *testing.T) {
-	needAES(t)
 	t.Parallel()
 	both := [][2]int{{1, 2}, {2, 1}}
 	for name, pairs := range map[string][][2]int{"both directions": both, "one direction": both[:1]} {
 		t.Run(name, func(t *testing.T) {
 			inPathWorld(t, 3, func(_ *testing.T, w *pathWorld) {
-				w.holds(time.Second, "AES", w.encrypts(1, 2, core.CipherAES256GCM))
+				w.holds(time.Second, "the best cipher", w.encrypts(1, 2, bestCipher()))
 				w.filter.Store(&filter{[]byte{udp.TypeTransportAES}, pairs, 0})
 				w.await(25*time.Second, "ChaCha20", w.encrypts(1, 2, core.CipherChaCha20Poly1305))
 				time.Sleep(6 * time.Second) // virtual
 				w.allArrive(150)
 				w.holds(time.Second, "the direct path", w.uses(false, core.PathDirect))
-				w.holds(time.Second, "AES with the other peer", w.encrypts(0, 1, core.CipherAES256GCM))
+				w.holds(time.Second, "the best cipher with the other peer", w.encrypts(0, 1, bestCipher()))
 			})
 		})
 	}
