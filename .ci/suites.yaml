@@ -902,6 +902,19 @@ suites:
       less_gc go -C lab/bench/embed/rivals "${stripped[@]}" "$root/bin/tools/embed/tsnet-control" -tags control ./tsnet
       netns_run ./lab/bench/embed -doc "$benchmarks"
 
+  - name: bench-commands
+    tier: manual
+    help: time of each command, route and library call, and its growth with the size of the input (ITERATIONS=1); root, minutes
+    needs: ip nft unshare
+    run: |
+      output=$(mktemp)
+      trap 'rm -f "$output"' EXIT
+      # With GOGC set, meshd run leaves the garbage collector of the process alone.
+      GOGC=100 go test -vet=off -p 1 -exec "$root/.ci/netadmin unshare --net" -timeout 30m -run '^$' \
+        -bench '^Benchmark(Meshd|Meshnet|Kubeinit|Runs)$' -benchtime "${ITERATIONS:-1}x" \
+        ./meshd/internal/command ./overlay/meshnet ./kubeinit/internal/operations/status ./testbed/plugin/results | tee "$output"
+      go run ./lab/bench/commands -out "$benchmarks" <"$output"
+
   - name: bench-crowd
     tier: manual
     help: memory and CPU time of a meshd with 1,000 idle peers; root, four minutes

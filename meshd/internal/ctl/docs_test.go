@@ -24,10 +24,7 @@ func readReference(t *testing.T) string {
 }
 
 func TestReferenceListsExactlyTheRoutes(t *testing.T) {
-	served := []string{routeEvents}
-	for _, call := range calls {
-		served = append(served, call.muxPattern())
-	}
+	served := Patterns()
 	var documented []string
 	for _, m := range regexp.MustCompile("(?m)^\\| `([A-Z]+ /[^`]+)` \\|").FindAllStringSubmatch(readReference(t), -1) {
 		documented = append(documented, m[1])

@@ -83,3 +83,12 @@ var calls = []route{
 
 // routeEvents is the only route with a streamed response.
 const routeEvents = "GET /v1/events"
+
+// Patterns returns "METHOD PATH" of every route.
+func Patterns() []string {
+	patterns := []string{routeEvents}
+	for _, call := range calls {
+		patterns = append(patterns, call.muxPattern())
+	}
+	return patterns
+}
