@@ -133,7 +133,8 @@ func newBenchMesh(b *testing.B, size benchtest.Size) *benchMesh {
 	check(err)
 	m.zurich = issuer
 	for i := size.Gateways - 1; i > 0; i-- {
-		cfg := meshnet.Config{Ticket: m.ticket(benchtest.Site(i), benchtest.LAN(i).String()), Store: new(overlay.MemStore), Overlay: m.host()}
+		ticket := m.ticket(benchtest.Site(i), benchtest.LAN(i).String())
+		cfg := meshnet.Config{Ticket: ticket, Store: new(overlay.MemStore), Overlay: m.host()}
 		if i == 1 {
 			cfg.Store, cfg.Overlay = m.saved[1], m.configs[1]
 		}

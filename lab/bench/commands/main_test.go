@@ -8,11 +8,11 @@ import (
 )
 
 const output = `goos: linux
-BenchmarkMeshd/gateways=2,rules=10/GET_/v1/routesets/{name}-2   	 3	 500000 ns/op	 1000 allocated-B/op	 200000 cpu-ns/op
-BenchmarkMeshd/gateways=2,rules=10/meshd_plan_--from-2          	 3	 3000000 ns/op	 1000 allocated-B/op	 2000000 cpu-ns/op
-BenchmarkMeshd/gateways=100,rules=10/GET_/v1/routesets/{name}-2 	 3	 900000 ns/op	 2000000 allocated-B/op	 3000000 cpu-ns/op
-BenchmarkMeshd/gateways=100,rules=10/meshd_plan_--from-2        	 3	 9000000 ns/op	 1000 allocated-B/op	 4000000 cpu-ns/op
-BenchmarkMeshd/gateways=100,rules=2000/meshd_plan_--from-2      	 3	 2000000000 ns/op	 50000000 allocated-B/op	 1200000000 cpu-ns/op
+BenchmarkMeshd/gateways=2,rules=10/GET_/v1/routesets/{name}-2 3 500000 ns/op 1000 allocated-B/op 200000 cpu-ns/op
+BenchmarkMeshd/gateways=2,rules=10/meshd_plan_--from-2 3 3000000 ns/op 1000 allocated-B/op 2000000 cpu-ns/op
+BenchmarkMeshd/gateways=100,rules=10/GET_/v1/routesets/{name}-2 3 900000 ns/op 2000000 allocated-B/op 3000000 cpu-ns/op
+BenchmarkMeshd/gateways=100,rules=10/meshd_plan_--from-2 3 9000000 ns/op 1000 allocated-B/op 4000000 cpu-ns/op
+BenchmarkMeshd/gateways=100,rules=2000/meshd_plan_--from-2 3 2000000000 ns/op 50000000 allocated-B/op 1200000000 cpu-ns/op
 PASS
 `
 

@@ -36,6 +36,7 @@ var (
 	withSignature   = slices.Concat(withRequest, []string{"certificate sign request --authority root.age <passphrase"})
 	withOtherOrg    = []string{"organisation other", "await other organisations"}
 	withBackup      = []string{"backup backup.age --identity backup.key"}
+	withLostState   = slices.Concat(withBackup, []string{"stop", "cleanup", "erase state"})
 	withImpairment  = []string{"impair set --to * --delay 10ms"}
 
 	thenCancelTicket    = []string{"tickets cancel new"}
@@ -54,7 +55,7 @@ var benchCommands = []benchCase{
 	{line: "reload"},
 	{line: "unit --program /usr/bin/meshd"},
 	{line: withBackup[0]},
-	{line: "restore backup.age --identity backup.key", before: slices.Concat(withBackup, []string{"stop", "cleanup", "erase state"}), changes: true},
+	{line: "restore backup.age --identity backup.key", before: withLostState, changes: true},
 	{line: "killswitch", before: []string{"stop"}, changes: true},
 	{line: "cleanup", before: []string{"stop"}, changes: true},
 
