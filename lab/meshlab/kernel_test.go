@@ -91,6 +91,7 @@ func TestKernelMeshesWithBothCiphers(t *testing.T) {
 		core.DatapathKernel:      {core.DatapathKernel},
 		core.DatapathUserspace:   {core.DatapathUserspace},
 		core.DatapathWireGuardGo: {core.DatapathWireGuardGo},
+		lastRelease:              {core.DatapathUserspace},
 	})
 }
 

@@ -6,16 +6,21 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"os"
 	"slices"
 	"testing"
 
 	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 	"github.com/planetmesh/planetmesh/lab/meshlab"
+	"github.com/planetmesh/planetmesh/lab/netlab"
 	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 // defaultDatapath is a site without the flag. With it, a mesh has two userspace gateways, which can use AES-256-GCM.
 const defaultDatapath core.Datapath = "default"
+
+// lastRelease is a site without the flag that runs the program MESHD_RELEASED.
+const lastRelease core.Datapath = "released"
 
 // meshOfDatapaths starts one site for each data path, named after it, and copies data between the LANs of every pair.
 // want lists for each configured data path those that meshd may report.
@@ -24,13 +29,20 @@ func meshOfDatapaths(t *testing.T, program string, want map[core.Datapath][]core
 	var sites []meshlab.Site
 	for _, datapath := range slices.Sorted(maps.Keys(want)) {
 		site := meshlab.Site{Name: string(datapath)}
-		if datapath != defaultDatapath {
+		if datapath != defaultDatapath && datapath != lastRelease {
 			site.Args = []string{"--datapath", string(datapath)}
 		}
 		sites = append(sites, site)
 	}
 	ctx := within(t, testLimit)
 	w := newInternet(ctx, t, program, sites...)
+	if want[lastRelease] != nil {
+		gateway := "gw-" + string(lastRelease)
+		w.must(w.Stop(ctx, gateway))
+		w.must(w.RunProgram(ctx, gateway, os.Getenv("MESHD_RELEASED")))
+		_, _, err := w.WaitFull(ctx, netlab.PingOptions{}, nil)
+		w.must(err)
+	}
 	for i, a := range sites {
 		status, err := w.Status(ctx, a.Gateways()[0])
 		w.must(err)
@@ -42,7 +54,11 @@ func meshOfDatapaths(t *testing.T, program string, want map[core.Datapath][]core
 			if w.bestCipher(ctx, b.Name) != cipher {
 				cipher = core.CipherChaCha20Poly1305
 			}
-			w.encrypts(ctx, a.Name, b.Name, cipher)
+			if a.Name == string(lastRelease) { // its status names no cipher
+				w.encrypts(ctx, b.Name, a.Name, cipher)
+			} else {
+				w.encrypts(ctx, a.Name, b.Name, cipher)
+			}
 		}
 	}
 }

@@ -132,6 +132,9 @@ func (r *run) addDaemon(name, siteName string, s scenario.Site, grant []netip.Pr
 	if s.Has(scenario.ChaCha20) {
 		d.set("cipher: chacha20-poly1305")
 	}
+	if s.Has(scenario.WireGuardGo) {
+		d.set("datapath: wireguard-go")
+	}
 	if s.Has(scenario.Strict) && s.Hardened(name) {
 		d.set("strict: true")
 	}

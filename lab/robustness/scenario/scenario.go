@@ -54,6 +54,7 @@ const (
 	ForeignMark  Value = "foreign-mark" // a rule of the gateways overwrites the conntrack mark
 	Summary      Value = "summary"      // the gateway announces a prefix for which it has only its default route
 	ChaCha20     Value = "chacha20"     // the daemons refuse AES-256-GCM, which the others use if the CPU permits
+	WireGuardGo  Value = "wireguard-go" // the data path of the daemons, which has only ChaCha20-Poly1305
 	absent       Value = ""
 )
 
@@ -92,7 +93,7 @@ var dimensions = [][]choice{
 	{{absent, 1, nil}, {StaticRoute, 1, []Value{IsRouter + "|" + ViaExit}}},
 	{{absent, 2, nil}, {ForeignMark, 1, nil}},
 	{{absent, 1, nil}, {Summary, 1, []Value{Single, IsRouter}}},
-	{{absent, 2, nil}, {ChaCha20, 1, []Value{Current}}},
+	{{absent, 3, nil}, {ChaCha20, 1, []Value{Current}}, {WireGuardGo, 1, nil}},
 }
 
 // Scenario is a mesh and what happens to it.
