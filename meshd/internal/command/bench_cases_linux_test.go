@@ -138,6 +138,7 @@ var benchRequests = []benchCase{
 	{line: "GET /v1/routes"},
 	{line: "GET /v1/names"},
 	{line: "GET /v1/events"},
+	{line: "GET /v1/profiles/heap"},
 	{line: "POST /v1/reload"},
 	{line: "PUT /v1/drain", before: withStandby, changes: true},
 	{line: "DELETE /v1/drain"},

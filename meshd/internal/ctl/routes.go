@@ -84,9 +84,12 @@ var calls = []route{
 // routeEvents is the only route with a streamed response.
 const routeEvents = "GET /v1/events"
 
+// routeProfile is the only route whose response is not JSON.
+const routeProfile = "GET /v1/profiles/{name}"
+
 // Patterns returns "METHOD PATH" of every route.
 func Patterns() []string {
-	patterns := []string{routeEvents}
+	patterns := []string{routeEvents, routeProfile}
 	for _, call := range calls {
 		patterns = append(patterns, call.muxPattern())
 	}

@@ -125,6 +125,7 @@ func (s *Server) handler(ctx context.Context, routes []route) http.Handler {
 		mux.HandleFunc(route.muxPattern(), func(w http.ResponseWriter, r *http.Request) { route.serve(s, w, r) })
 	}
 	mux.HandleFunc(routeEvents, func(w http.ResponseWriter, r *http.Request) { s.events(ctx, w, r) })
+	mux.HandleFunc(routeProfile, func(w http.ResponseWriter, r *http.Request) { s.profile(ctx, w, r) })
 	mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
 		s.fail(w, &requestError{http.StatusNotFound, fmt.Sprintf("%s: %s %s", noSuchRequest, r.Method, r.URL.Path)})
 	})
