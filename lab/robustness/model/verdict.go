@@ -165,12 +165,15 @@ func (m *Model) StaysEncrypted(f scenario.Flow) bool {
 		hasNewState := m.last.Site.N == e.Site.N && m.last.Op.Is(scenario.Restore, scenario.JoinStandby, scenario.Replace)
 		return !hasNewState && !m.daemon(e).runsLastRelease() && !m.revoked(e)
 	}
-	return m.Encrypted(f) || m.isForMesh(f) && remembers(f.From) && remembers(f.To)
+	keepsEndedImport := m.isForMesh(f) && remembers(f.From) && remembers(f.To)
+	return m.Encrypted(f) || keepsEndedImport
 }
 
 // isForMesh reports whether the destination was granted to a site that has joined. A revoked site learns of no further grant.
 func (m *Model) isForMesh(f scenario.Flow) bool {
-	if to := m.sites[f.To.Site.N]; f.To.Is(scenario.Resolver) || f.To.Is(scenario.Management) && (!to.granted || slices.Contains(to.unknownTo, f.From.Site.N)) {
+	to := m.sites[f.To.Site.N]
+	knowsGrant := to.granted && !slices.Contains(to.unknownTo, f.From.Site.N)
+	if f.To.Is(scenario.Resolver) || f.To.Is(scenario.Management) && !knowsGrant {
 		return false
 	}
 	if m.absent(f.From) || m.absent(f.To) {
