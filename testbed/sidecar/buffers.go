@@ -18,7 +18,7 @@ import (
 // way that lets them flush. If that fails, it reports the loss.
 
 const (
-	flushTime = 2 * time.Second // how long a writer may take to flush and exit
+	flushTime = 2 * time.Second // how long a writer may be idle before it exits
 	flushPoll = 20 * time.Millisecond
 )
 
@@ -95,7 +95,7 @@ func (s *supervisor) interruptWriters() {
 		for _, p := range writers {
 			p.signal(unix.SIGINT)
 		}
-		writers = awaitEnd(writers)
+		writers = s.awaitEnd(writers, s.grace/4) // SIGTERM follows, and needs its part of the grace period
 	}
 	for _, h := range forks { // a worker of multiprocessing ends with _exit(2)
 		s.noteEnd(h)
@@ -133,7 +133,8 @@ func (s *supervisor) drain() {
 	for _, p := range slices.DeleteFunc(s.processes(), process.isFilter) {
 		p.signal(unix.SIGTERM)
 	}
-	left := awaitEnd(awaited)
+	left := s.awaitEnd(awaited, s.grace)
+	s.noteUnreadSamples()
 	for _, h := range flushing {
 		var status unix.WaitStatus
 		pid, _ := unix.Wait4(int(h.process), &status, unix.WNOHANG, nil)
@@ -160,13 +161,31 @@ func diedOfSignal(code int) bool {
 	return code == 128+int(unix.SIGTERM) || code == 128+int(unix.SIGKILL)
 }
 
-// awaitEnd returns the processes that still run after flushTime.
-func awaitEnd(processes []process) []process {
+// awaitEnd returns the processes that have not ended after flushTime without work. A slow machine or a backlog in a
+// pipeline prolongs the wait up to limit.
+func (s *supervisor) awaitEnd(processes []process, limit time.Duration) []process {
 	processes = slices.Clone(processes)
-	for began := time.Now(); ; time.Sleep(flushPoll) {
+	began := time.Now()
+	for busyAt := began; ; time.Sleep(flushPoll) {
 		processes = slices.DeleteFunc(processes, func(p process) bool { return !p.alive() })
-		if len(processes) == 0 || time.Since(began) > flushTime {
+		if len(processes) == 0 || time.Since(began) > max(limit, flushTime) {
 			return processes
 		}
+		if slices.ContainsFunc(processes, process.isWorking) {
+			busyAt = time.Now()
+		} else if time.Since(busyAt) > flushTime {
+			isAwaited := func(p process) bool { return slices.Contains(processes, p) }
+			if !slices.ContainsFunc(s.laggingFilters(), isAwaited) {
+				return processes
+			}
+			busyAt = time.Now()
+		}
+	}
+}
+
+// noteUnreadSamples journals the loss of the lines that still wait in a pipe, before its reader is killed.
+func (s *supervisor) noteUnreadSamples() {
+	for _, p := range s.laggingFilters() {
+		s.noteLoss(holder{process: p, name: p.status("Name"), unproven: true})
 	}
 }

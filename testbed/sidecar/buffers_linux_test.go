@@ -1,6 +1,7 @@
 package sidecar
 
 import (
+	"cmp"
 	"fmt"
 	"math/rand/v2"
 	"os"
@@ -39,15 +40,18 @@ func TestEachSampleOfADrawnProgramIsCountedOrReportedAsLost(t *testing.T) {
 		produce = `{ yes a,1 | head -n $n; echo up >&2; sleep 600; }`
 		perl    = `perl -e 'print "a,1\n" for 1..shift; warn "up\n"; sleep 600' $n`
 		stdio   = "PERL5OPT= " + perl // buffers as a program in C does
-		silent  = `PERL5OPT= perl -e 'print "a,1\n" for 1..shift; sleep 600' $n`
+		silent  = `PERL5OPT= perl -e 'print "a,1\n" for 1..shift; mkdir "printed"; sleep 600' $n`
 		toFile  = " >>outputs/metrics.csv"
 		loop    = " | while read l; do echo $l" + toFile + "; done"
-		later   = " & sleep 2; echo up; wait"
+		stuck   = " | while read l; do sleep 600; echo $l" + toFile + "; done"
+		printed = " & until [ -d printed ]; do sleep 0.2; done; "
+		later   = printed + "sleep 2; echo up; wait"
 	)
 	python := func(text string) string { return "python3 -c '" + text + "' $n" }
 	for i, program := range []struct {
 		script   string
 		action   Action
+		grace    string
 		lossy    bool
 		few      bool // the samples fit into one buffer
 		killsOwn bool // the program itself kills the writer
@@ -80,8 +84,11 @@ func TestEachSampleOfADrawnProgramIsCountedOrReportedAsLost(t *testing.T) {
 		{script: silent + " | tee -a outputs/metrics.csv >/dev/null" + later, lossy: true},
 		{script: `PERL5OPT= perl -e 'warn "start"; sleep 2; print "a,1\n" for 1..shift; warn "up"; sleep 600' $n` + loop, lossy: true},
 		{script: silent + " | grep a" + loop + later, lossy: true},
-		{script: silent + toFile + " & sleep 4; kill $!; wait; echo up; sleep 600", lossy: true, few: true, killsOwn: true},
+		{script: silent + toFile + printed + "sleep 4; kill $!; wait; echo up; sleep 600", lossy: true, few: true, killsOwn: true},
 		{script: "trap 'kill $!; wait; exit 0' TERM; " + stdio + toFile + " & wait", lossy: true, few: true, killsOwn: true},
+		{script: produce + ` | while read l; do [ $((i += 1)) -gt 1 ] || sleep 4; echo $l` + toFile + "; done"}, // it is behind its input
+		{script: produce + stuck, grace: "1s", lossy: true},
+		{script: produce + stuck, action: Kill, lossy: true},
 	} {
 		t.Run(fmt.Sprint(i), func(t *testing.T) {
 			t.Parallel()
@@ -90,7 +97,7 @@ func TestEachSampleOfADrawnProgramIsCountedOrReportedAsLost(t *testing.T) {
 				n = 1 + n%1000
 			}
 			p := newPod(t)
-			p.supervise(fmt.Sprintf("n=%d; echo result >trace.csv; %s", n, program.script))
+			p.supervise(fmt.Sprintf("n=%d; echo result >trace.csv; %s", n, program.script), "--grace", cmp.Or(program.grace, "30s"))
 			p.await(logPath, "up", 1)
 			if program.action != "" {
 				p.order(Control{Orders: []Order{{time.Now(), program.action}}})

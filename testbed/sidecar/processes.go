@@ -61,6 +61,9 @@ func (p process) alive() bool { return !slices.Contains([]string{"", "Z", "X"}, 
 
 func (p process) stopped() bool { return p.status("State") == "T" }
 
+// isWorking reports whether the process computes, or waits for a CPU or a disk.
+func (p process) isWorking() bool { return slices.Contains([]string{"R", "D"}, p.status("State")) }
+
 // catches reports whether the process has a handler for a signal.
 func (p process) catches(sig unix.Signal) bool {
 	mask, _ := strconv.ParseUint(p.status("SigCgt"), 16, 64)
@@ -71,6 +74,18 @@ func (p process) catches(sig unix.Signal) bool {
 func (p process) isFilter() bool {
 	input := p.target("fd/0")
 	return strings.HasPrefix(input, "pipe:") && input != process(os.Getpid()).target("fd/0")
+}
+
+// hasUnreadInput reports whether bytes wait in the pipe of a filter.
+func (p process) hasUnreadInput() bool {
+	fd, err := unix.Open(p.path("fd/0"), unix.O_RDONLY|unix.O_NONBLOCK|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return false
+	}
+	defer unix.Close(fd)
+	input := []unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}
+	_, err = unix.Poll(input, 0)
+	return err == nil && input[0].Revents&unix.POLLIN != 0
 }
 
 // feeds reports whether the standard output of the process is the input of another.

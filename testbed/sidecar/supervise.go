@@ -417,6 +417,7 @@ func (s *supervisor) kill() (code int) {
 		h.graceful = false
 		s.noteEnd(h)
 	}
+	s.noteUnreadSamples()
 	for s.pid != 0 {
 		s.signalAll(unix.SIGKILL)
 		_ = unix.Kill(s.pid, unix.SIGKILL) // the program may have left its process group

@@ -88,6 +88,18 @@ func (v survey) mayWriteSamples(p process) bool {
 	return len(v.descriptors(p)) > 0 || p.isOneOf(shells) || strings.Contains(p.commandLine(), MetricsFile)
 }
 
+// laggingFilters returns the commands of pipelines that have not read all of their input, if that may become samples.
+func (s *supervisor) laggingFilters() (lagging []process) {
+	v := s.survey()
+	for _, p := range v.filters {
+		leadsToSamples := v.mayWriteSamples(p) || slices.ContainsFunc(v.pipeline(p), v.mayWriteSamples)
+		if leadsToSamples && p.hasUnreadInput() {
+			lagging = append(lagging, p)
+		}
+	}
+	return lagging
+}
+
 // holders returns the processes that may have results in a buffer, and updates s.writers.
 func (s *supervisor) holders() (all []holder) {
 	v := s.survey()
