@@ -156,6 +156,8 @@ func TestSessionsArePostQuantumAgainAfterACrash(t *testing.T) {
 	w.losesNothing(ctx, "the agreement", func() { w.postQuantum(ctx, "a", "b") })
 	before := secret()
 	w.must(errors.Join(w.Kill("gw-a"), w.Run(ctx, "gw-a")))
+	_, _, err := w.WaitFull(ctx, netlab.PingOptions{}, nil) // until b is up at a, its prefix is unreachable
+	w.must(err)
 	if w.postQuantum(ctx, "a", "b"); secret() == before {
 		t.Error("the same secret")
 	}
