@@ -117,6 +117,7 @@ func (s *supervisor) interruptWriters() {
 func (s *supervisor) drain() {
 	s.noteEndedWriters()
 	awaited := slices.DeleteFunc(s.processes(), func(p process) bool { return !p.isFilter() })
+	awaited = slices.AppendSeq(awaited, maps.Keys(s.writers))
 	if len(s.holders())+len(awaited) == 0 {
 		return
 	}

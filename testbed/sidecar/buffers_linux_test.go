@@ -10,6 +10,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 )
 
 // tellsExits reports whether the kernel keeps the exit status of a process that has been reaped.
@@ -116,6 +118,31 @@ func TestEachSampleOfADrawnProgramIsCountedOrReportedAsLost(t *testing.T) {
 				t.Errorf("the file of the working directory has %q", got)
 			}
 		})
+	}
+}
+
+// The processes of a killed program exit while the supervisor looks at them.
+func TestWriterThatExitsDuringASurveyIsJudgedByTheEarlierOne(t *testing.T) {
+	t.Parallel()
+	p := newPod(t)
+	cmd := exec.CommandContext(t.Context(), "perl", "-e", `open F, ">>", shift; syswrite F, "a,1\n"; sleep 600`, p.outputPath(MetricsFile))
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	p.must(cmd.Start())
+	s := supervisor{volumes: p.volumes, pid: cmd.Process.Pid, writers: map[process]*writer{}, proven: map[string]bool{}}
+	testwait.Until(t, func() error {
+		if all := s.holders(); len(all) != 1 || all[0].unproven {
+			return fmt.Errorf("the holders are %+v", all)
+		}
+		return nil
+	})
+	v := s.survey()
+	p.must(cmd.Process.Kill())
+	_ = cmd.Wait()
+	for _, h := range s.holdersIn(v) {
+		s.noteEnd(h)
+	}
+	if s.noteEndedWriters(); s.losers != nil {
+		t.Errorf("the journal is:\n%s", p.read(journalPath))
 	}
 }
 

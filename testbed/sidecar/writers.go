@@ -101,8 +101,9 @@ func (s *supervisor) laggingFilters() (lagging []process) {
 }
 
 // holders returns the processes that may have results in a buffer, and updates s.writers.
-func (s *supervisor) holders() (all []holder) {
-	v := s.survey()
+func (s *supervisor) holders() []holder { return s.holdersIn(s.survey()) }
+
+func (s *supervisor) holdersIn(v survey) (all []holder) {
 	s.descriptors = 0
 	var writing []process
 	for _, p := range v.processes {
@@ -122,7 +123,10 @@ func (s *supervisor) holders() (all []holder) {
 			h.piped = false
 			h.unproven = !s.flushesPipeline(p, pipeline[0]) || h.unproven
 		}
-		if (h.direct || feedsSamples) && p.hasMemory() { // an exit has not spoiled what was read
+		if !p.hasMemory() { // its exit has spoiled what was read, so noteEndedWriters judges it by the previous look
+			continue
+		}
+		if h.direct || feedsSamples {
 			s.writer(p).holder = h
 			writing = append(writing, p)
 		}
