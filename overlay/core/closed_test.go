@@ -4,6 +4,8 @@ import (
 	"context"
 	"fmt"
 	"net/netip"
+	"os"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -71,6 +73,94 @@ func TestThreeOrganisationsReachNothingOfEachOther(t *testing.T) {
 		time.Sleep(time.Minute) // virtual
 		if got := reaches(1, 0); got != [3]bool{true, true, true} || reaches(2, 0) != [3]bool{} {
 			t.Errorf("with a rule and an import for uni alone, uni has %v, and lab %v", got, reaches(2, 0))
+		}
+	})
+}
+
+// access has the settings between a source and a destination. In the zero value, every step lets the connection pass.
+type access struct {
+	noRoute, noReturnRoute bool
+	defaultDeny            bool
+	signed                 string   // the ACL of both organisations
+	local                  []string // at the destination
+}
+
+// setAccess gives the settings to the destination, which is gateway 0, and to the issuer of the organisation uni.
+func (w *world) setAccess(uni int, a access) {
+	w.t.Helper()
+	imports := func(prefix, from string, isMissing bool) []core.Import {
+		if isMissing {
+			return nil
+		}
+		return []core.Import{{Prefix: netip.MustParsePrefix(prefix), From: from}}
+	}
+	w.must(w.apply(uni, core.FileOptions{}, func(d *core.Document) {
+		d.Imports = imports("10.0.0.0/16", "test", a.noRoute)
+		d.ACL = a.signed
+	}))
+	w.must(w.apply(0, core.FileOptions{}, func(d *core.Document) {
+		d.Imports = imports("10.2.0.0/16", "uni", a.noReturnRoute)
+		d.ACL = a.signed
+		d.DefaultDeny = a.defaultDeny
+	}))
+	w.must(w.meshes[0].SetACL(a.local))
+	time.Sleep(time.Minute) // virtual
+}
+
+// Each step is tried alone, while the other steps let the connection pass.
+func TestManualSaysWhichStepStopsAConnection(t *testing.T) {
+	t.Parallel()
+	page, err := os.ReadFile("../../docs/access.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	steps := map[string]struct{ unset, denying *access }{
+		"Route":          {unset: &access{noRoute: true}},
+		"Source filter":  {}, // needs a kernel, and is tested in package fw
+		"Outbound rules": {unset: &access{}, denying: &access{signed: "outbound deny from any to any"}},
+		"Return route":   {unset: &access{noReturnRoute: true}},
+		"Local rules":    {unset: &access{}, denying: &access{local: []string{"deny from any to any"}}},
+		"Signed rules":   {unset: &access{}, denying: &access{signed: "deny from any to any"}},
+		"Default":        {unset: &access{defaultDeny: true}},
+		"Host firewall":  {}, // is not ours
+	}
+	rows := regexp.MustCompile(`(?m)^\| \d\. (.+) \| .+ \| (.+) \| (.+) \|$`).FindAllStringSubmatch(string(page), -1)
+	if len(rows) != len(steps) {
+		t.Fatalf("the table has %d steps, want %d", len(rows), len(steps))
+	}
+	synctest.Test(t, func(t *testing.T) {
+		w := newIssuer(t)
+		defer w.stop()
+		own := w.letIn(0, "site1", "", "10.1.0.0/16")
+		uni := w.foundOrganisation("uni", 2)
+		for _, i := range []int{0, own, uni} {
+			w.reopen(i, func(c *core.Config) { c.Device = core.DeviceNetstack })
+		}
+		mustGreet(t, w.meshes[0])
+		time.Sleep(time.Minute) // virtual
+		// try compares the connections from both organisations with their cells.
+		try := func(step string, a *access, cells []string, passes func(cell string) bool) {
+			if a == nil {
+				return
+			}
+			w.setAccess(uni, *a)
+			for column, from := range []int{own, uni} {
+				ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
+				got, err := greeting(ctx, w.meshes[from], "10.0.0.5:80")
+				cancel()
+				if (got == "hello") != passes(cells[column]) {
+					t.Errorf("%s with %+v: the cell is %q, but gateway %d got %q, %v", step, *a, cells[column], from, got, err)
+				}
+			}
+		}
+		for _, row := range rows {
+			name, cells := row[1], row[2:]
+			step, ok := steps[name]
+			if !ok {
+				t.Errorf("the table has the unknown step %q", name)
+			}
+			try(name, step.unset, cells, func(cell string) bool { return cell != "**stops**" })
+			try(name, step.denying, cells, func(cell string) bool { return cell == "is skipped" })
 		}
 	})
 }
