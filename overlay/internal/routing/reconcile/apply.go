@@ -90,8 +90,7 @@ func (c *Reconciler) applyOnce(ctx context.Context) error {
 		c.site.Store(oldModel)
 		return errRulesChanged
 	}
-	c.rememberImports(in.Imports, model.Self.Placement)
-	c.trackGrants(in.Announcements, model.Self)
+	c.rememberPrefixes(in, model)
 
 	// Configure the device.
 	c.inside.Store(new(host.Filter))

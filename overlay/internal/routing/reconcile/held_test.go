@@ -129,16 +129,22 @@ func TestPrefixStaysUnreachableWhileItMoves(t *testing.T) {
 		three.Renew(lose)
 		f.Add(three.Record())
 		f.mustHold(t, "between two other sites", with)
+		f.c = New(f.c.cfg)
+		f.mustHold(t, "after a restart between two other sites", with)
 		time.Sleep(settleTime) // virtual
 		f.mustHold(t, "after a release", without)
 
 		three.Renew(gain)
 		f.Add(three.Record())
+		f.mustApply(t)
 		renew(gain)
 		f.mustHold(t, "with both grants", with)
 		three.Renew(lose)
 		f.Add(three.Record())
 		f.mustHold(t, "before this gateway announces it", with)
+		time.Sleep(time.Hour) // virtual
+		f.c = New(f.c.cfg)
+		f.mustHold(t, "after an outage of the new holder", with)
 		announce(meshtypes.Route{Prefix: moving})
 		f.mustHold(t, "once this gateway announces it", without)
 		time.Sleep(settleTime) // virtual
@@ -151,7 +157,8 @@ func TestPrefixStaysUnreachableWhileItMoves(t *testing.T) {
 		f.mustApply(t)
 		renew(lose)
 		f.c.SetAttachedPrefixes(nil)
-		f.mustHold(t, "after the loss of an attached prefix", with)
+		f.c = New(f.c.cfg)
+		f.mustHold(t, "after the loss of an attached prefix, and a restart", with)
 	})
 }
 

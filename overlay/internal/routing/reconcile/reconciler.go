@@ -120,10 +120,7 @@ type Reconciler struct {
 	inside      atomic.Pointer[policy.Filter]                 // the ACL for the connections that stay within the site; Unfiltered reads it
 	hostTunnels atomic.Pointer[policy.HostTunnels]            // as of the last pass; nil before the first
 
-	imported       atomic.Pointer[[]importedPrefix] // nil before the first rememberImports
-	importedOnDisk []importedPrefix                 // the content of fileImported; used by apply only
-
-	grants grantChanges
+	protected protectedPrefixes
 
 	// AwaitCertificates reads these fields.
 	attachmentsSet     atomic.Uint64 // counts the calls of SetAttachments

@@ -51,7 +51,7 @@ var Roles = map[string]Role{
 	fileTime:       Cache,
 	"peers":        Cache,
 	"history":      Cache,
-	"imported":     Cache,
+	"protected":    Cache,
 	"audit":        Cache,
 	"flows":        Cache,
 	"handed-over":  Cache,
