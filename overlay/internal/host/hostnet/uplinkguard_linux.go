@@ -23,6 +23,11 @@ import (
 // an unreachable route behind a route through the overlay interface. The rule suppresses the latter, so the lookup continues
 // as without these rules. That route vanishes with the interface, also at a crash, and the unreachable route then applies.
 //
+// The kernel's WireGuard interface outlasts a crash. A third rule therefore gives it the forwarded packets that the second rule
+// has let pass. This host's own packets are exempt, because the endpoint of a peer may have a host route on an uplink.
+//
+//	32765: not from all iif lo lookup TABLE
+//
 // All gateways of a host share the first rule and the group.
 const (
 	uplinkGuardPriority = mainPriority - 1
@@ -33,7 +38,7 @@ const (
 // uplinkGuardTable returns the routing table of UplinkGuard: "pu" and the same 16-bit hash as that of bypassTable.
 func uplinkGuardTable(link string) int { return uplinkGroup<<16 | bypassTable(link)&0xffff }
 
-// isUplinkGuard reports whether a rule is one of the two rules, of whichever gateway.
+// isUplinkGuard reports whether a rule is one of these rules, of whichever gateway.
 func isUplinkGuard(r netlink.Rule) bool {
 	return r.Protocol == RouteProtocol && r.Priority == uplinkGuardPriority
 }
@@ -61,7 +66,7 @@ func (h *Host) setUplinkGuard(g UplinkGuard) error {
 	if i := slices.IndexFunc(links, func(l netlink.Link) bool { return l.Attrs().Name == h.cfg.Link }); i >= 0 {
 		overlay = links[i]
 		overlayGroup = cmp.Or(int(overlay.Attrs().Group), overlayGroup)
-		if overlay.Attrs().Group == 0 && len(g.Prefixes) > 0 {
+		if needsGroup := overlay.Attrs().Group == 0 && len(g.Prefixes) > 0; needsGroup {
 			if err := h.setGroup(overlay, overlayGroup); err != nil {
 				return err
 			}
@@ -80,23 +85,33 @@ func (h *Host) setUplinkGuard(g UplinkGuard) error {
 		// If the operator has moved the main table, the first rule would overtake the rules that precede that table.
 		isMain := func(r netlink.Rule) bool { return r.Priority == mainPriority && r.Table == unix.RT_TABLE_MAIN }
 		var routes []netlink.Route
-		if len(g.Uplinks) > 0 && slices.ContainsFunc(rules, isMain) {
+		if canGuard := len(g.Uplinks) > 0 && slices.ContainsFunc(rules, isMain); canGuard {
 			routes = h.uplinkGuardRoutes(family, g, overlay)
 		}
 		have, err := listTable(family, uplinkGuardTable(h.cfg.Link))
 		if err == nil {
 			_, err = h.syncRoutes(have, routes, addFirst)
 		}
-		errs = append(errs, err, h.setUplinkGuardRules(family, rules, len(routes) > 0, overlayGroup))
+		want := h.uplinkGuardRules(family, overlay, overlayGroup)
+		sharesFamily := slices.ContainsFunc(rules, h.isOfOtherGateway)
+		switch {
+		case len(routes) > 0:
+		case sharesFamily:
+			want = want[:1]
+		default:
+			want = nil
+		}
+		errs = append(errs, err, h.setUplinkGuardRules(rules, want))
 		inUse = inUse || len(routes) > 0
-		shared = shared || slices.ContainsFunc(rules, h.isOfOtherGateway)
+		shared = shared || sharesFamily
 	}
 	for _, l := range links {
 		isUplink := inUse && slices.Contains(g.Uplinks, l.Attrs().Name)
+		mayBeUplink := isUplink || shared // the uplinks of another gateway are unknown
 		switch group := l.Attrs().Group; {
 		case isUplink && group == 0:
 			errs = append(errs, h.setGroup(l, uplinkGroup))
-		case !isUplink && group == uplinkGroup && !shared:
+		case !mayBeUplink && group == uplinkGroup:
 			errs = append(errs, h.setGroup(l, 0))
 		}
 	}
@@ -112,6 +127,9 @@ func (h *Host) setGroup(l netlink.Link, group int) error {
 
 // uplinkGuardRoutes returns the content of the table for one family. overlay is nil if the interface is missing.
 func (h *Host) uplinkGuardRoutes(family int, g UplinkGuard, overlay netlink.Link) (routes []netlink.Route) {
+	if isOff := family == netlink.FAMILY_V6 && !h.sys.ipv6(h.cfg.Link); isOff {
+		return nil
+	}
 	isUp := overlay != nil && overlay.Attrs().Flags&net.FlagUp != 0
 	for _, p := range g.Prefixes {
 		if isUp { // before the unreachable route, which must not apply in between
@@ -122,9 +140,7 @@ func (h *Host) uplinkGuardRoutes(family int, g UplinkGuard, overlay netlink.Link
 	for _, p := range g.Except {
 		routes = append(routes, netlink.Route{Dst: ipNet(p), Type: unix.RTN_THROW, Priority: RouteMetric - 1})
 	}
-	routes = slices.DeleteFunc(routes, func(r netlink.Route) bool {
-		return familyOf(addrOf(r.Dst.IP)) != family || family == netlink.FAMILY_V6 && !h.sys.ipv6(h.cfg.Link)
-	})
+	routes = slices.DeleteFunc(routes, func(r netlink.Route) bool { return familyOf(addrOf(r.Dst.IP)) != family })
 	for i := range routes {
 		routes[i].Protocol = RouteProtocol
 		routes[i].Table = uplinkGuardTable(h.cfg.Link)
@@ -133,52 +149,60 @@ func (h *Host) uplinkGuardRoutes(family int, g UplinkGuard, overlay netlink.Link
 }
 
 func (h *Host) isOfOtherGateway(r netlink.Rule) bool {
-	return isUplinkGuard(r) && r.Table != unix.RT_TABLE_MAIN && r.Table != uplinkGuardTable(h.cfg.Link)
+	isShared, isOwn := r.Table == unix.RT_TABLE_MAIN, r.Table == uplinkGuardTable(h.cfg.Link)
+	return isUplinkGuard(r) && !isShared && !isOwn
 }
 
-// setUplinkGuardRules installs or removes the two rules of one family. rules are the host's present rules.
-// The kernel puts a new rule after the rules with the same priority, so rules that are out of order are added again.
-func (h *Host) setUplinkGuardRules(family int, rules []netlink.Rule, install bool, overlayGroup int) error {
+// uplinkGuardRules returns the rules of one family, in their order. overlay is nil if the interface is missing.
+func (h *Host) uplinkGuardRules(family int, overlay netlink.Link, overlayGroup int) []*netlink.Rule {
 	first := newRule(family, unix.RT_TABLE_MAIN, uplinkGuardPriority)
 	first.SuppressIfgroup = uplinkGroup
 	second := newRule(family, uplinkGuardTable(h.cfg.Link), uplinkGuardPriority)
 	second.SuppressIfgroup = overlayGroup
-	indexOf := func(w *netlink.Rule) int {
-		return slices.IndexFunc(rules, func(r netlink.Rule) bool {
-			return isUplinkGuard(r) && r.Table == w.Table && r.SuppressIfgroup == w.SuppressIfgroup
-		})
+	if outlastsCrash := overlay != nil && overlay.Type() != "tuntap"; !outlastsCrash {
+		return []*netlink.Rule{first, second}
 	}
-	firstAt, secondAt := indexOf(first), indexOf(second)
-	overtakesOperator := slices.ContainsFunc(rules[firstAt+1:], func(r netlink.Rule) bool {
-		return r.Priority == uplinkGuardPriority && !isUplinkGuard(r)
-	})
-	needsFirst := install || slices.ContainsFunc(rules, h.isOfOtherGateway)
-	keepsFirst := needsFirst && firstAt >= 0 && !overtakesOperator
-	keepsSecond := install && keepsFirst && secondAt > firstAt
+	third := newRule(family, uplinkGuardTable(h.cfg.Link), uplinkGuardPriority)
+	third.Invert, third.IifName = true, "lo"
+	return []*netlink.Rule{first, second, third}
+}
 
-	// The second rule must not apply without the first, so it is removed before and added after the first.
-	for i, r := range slices.Backward(rules) {
-		stays := i == firstAt && keepsFirst || i == secondAt && keepsSecond
-		if stays || !isUplinkGuard(r) || h.isOfOtherGateway(r) {
+// setUplinkGuardRules makes want the rules of this gateway in one family. have are the host's present rules.
+// The kernel puts a new rule after the rules with the same priority, so rules that are out of order are added again.
+func (h *Host) setUplinkGuardRules(have []netlink.Rule, want []*netlink.Rule) error {
+	isOperators := func(r netlink.Rule) bool { return r.Priority == uplinkGuardPriority && !isUplinkGuard(r) }
+	var kept []int // the positions of the leading rules of want that are in order
+	for i, r := range have {
+		if isOperators(r) { // our rules must not overtake it
+			kept = nil
+		} else if next := len(kept); next < len(want) && isUplinkGuard(r) && sameGuardRule(r, *want[next]) {
+			kept = append(kept, i)
+		}
+	}
+	// No rule may apply without its predecessors, so it is removed before them and added after them.
+	for i, r := range slices.Backward(have) {
+		if isOurs := isUplinkGuard(r) && !h.isOfOtherGateway(r); !isOurs || slices.Contains(kept, i) {
 			continue
 		}
 		if err := h.nl.RuleDel(&r); err != nil && !errors.Is(err, unix.ENOENT) {
 			return fmt.Errorf("remove rule %s: %w", ruleText(r), err)
 		}
 	}
-	var missing []*netlink.Rule
-	if needsFirst && !keepsFirst {
-		missing = append(missing, first)
-	}
-	if install && !keepsSecond {
-		missing = append(missing, second)
-	}
-	for _, r := range missing {
-		if err := addSuppressingRule(r); err != nil && !errors.Is(err, unix.EEXIST) { // another gateway may just have added the first rule
+	for _, r := range want[len(kept):] {
+		add := addSuppressingRule
+		if r.SuppressIfgroup < 0 {
+			add = h.nl.RuleAdd
+		}
+		if err := add(r); err != nil && !errors.Is(err, unix.EEXIST) { // another gateway may just have added the first rule
 			return fmt.Errorf("add rule %s: %w", ruleText(*r), err)
 		}
 	}
 	return nil
+}
+
+// sameGuardRule compares the attributes in which the rules of UplinkGuard differ.
+func sameGuardRule(a, b netlink.Rule) bool {
+	return a.Table == b.Table && a.SuppressIfgroup == b.SuppressIfgroup && a.IifName == b.IifName
 }
 
 // addSuppressingRule encodes the request itself, because the netlink library drops SuppressIfgroup for a table above 255.
