@@ -32,6 +32,9 @@ type hostChanges struct {
 
 	plan *hostPlan // what the host is known to have, or nil
 	at   time.Time // when plan was applied
+
+	// guard is what the host is known to have, or nil. It does not age, because the kernel announces each change of its parts.
+	guard *hostnet.UplinkGuard
 }
 
 // note records that the host may have changed.
@@ -39,7 +42,10 @@ func (c *hostChanges) note() { c.changed.Store(true) }
 
 // begin starts an Apply, and reports whether the host may have changed since the last plan was applied.
 func (c *hostChanges) begin() bool {
-	if c.changed.Swap(false) || !c.watched.Load() || time.Since(c.at) > settledFor {
+	if c.changed.Swap(false) || !c.watched.Load() {
+		c.plan, c.guard = nil, nil
+	}
+	if time.Since(c.at) > settledFor {
 		c.plan = nil
 	}
 	return c.plan == nil

@@ -122,3 +122,22 @@ func TestApplySkipsTheHostUntilTheKernelReportsAChange(t *testing.T) {
 		return err
 	})
 }
+
+func TestLaterPassSkipsTheUplinkGuardUntilTheKernelReportsAChange(t *testing.T) {
+	onGateway(t, Config{}, func(h Host, want State) error {
+		changes := &h.(*kernel).changes
+		changes.watched.Store(true)
+		want.Held = func() []netip.Prefix { return prefixes("10.2.0.0/24") }
+		hasGroup := func() bool { return exec.Command("sh", "-c", "ip link show lan0 | grep -q 'group 28789'").Run() == nil }
+		err := errors.Join(h.Apply(t.Context(), want), exec.Command("ip", "link", "set", "lan0", "group", "default").Run())
+		changes.at = changes.at.Add(-2 * settledFor)
+		if err = errors.Join(err, h.Apply(t.Context(), want)); hasGroup() {
+			t.Error("a pass without a notification has compared the interfaces")
+		}
+		changes.note()
+		if err = errors.Join(err, h.Apply(t.Context(), want)); !hasGroup() {
+			t.Error("a pass after a notification has not restored the group")
+		}
+		return err
+	})
+}

@@ -302,7 +302,7 @@ func (h *kernel) apply(ctx context.Context, want State) error {
 		err := errors.Join(
 			h.net.SetExit(ctx, plan.exit),
 			h.net.Apply(ctx, plan.desired),
-			h.net.SetUplinkGuard(ctx, uplinkGuard(plan.egress)), // after the interface is up
+			h.setUplinkGuard(ctx, uplinkGuard(plan.egress)), // after the interface is up
 		)
 		h.changes.applied(plan, err)
 		errs = append(errs, err)

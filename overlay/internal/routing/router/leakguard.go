@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"net/netip"
+	"reflect"
 	"slices"
 	"time"
 
@@ -101,6 +102,19 @@ func uplinkGuard(e fw.Egress) hostnet.UplinkGuard {
 		except = append(except, s.Prefix)
 	}
 	return hostnet.UplinkGuard{Uplinks: e.Uplinks, Prefixes: e.Mesh, Except: cidr.Intersect(except, e.Mesh)}
+}
+
+// setUplinkGuard installs g, unless the host is known to have it.
+func (h *kernel) setUplinkGuard(ctx context.Context, g hostnet.UplinkGuard) error {
+	if reflect.DeepEqual(h.changes.guard, &g) {
+		return nil
+	}
+	h.changes.guard = nil
+	if err := h.net.SetUplinkGuard(ctx, g); err != nil {
+		return err
+	}
+	h.changes.guard = &g
+	return nil
 }
 
 // remove deletes the unreachable routes, the policy routing, and the kill switch for an exit node.
