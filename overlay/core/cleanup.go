@@ -26,13 +26,8 @@ func Cleanup(cfg Config) (err error) {
 		return err
 	}
 	cfg = cfg.withDefaults()
-	if dir := stateDir(cfg.Store); dir != "" && isMissing(dir) { // an empty directory stands in, so that none is left behind
-		empty, err := os.MkdirTemp("", "meshd-cleanup")
-		if err != nil {
-			return err
-		}
-		defer func() { _ = os.RemoveAll(empty) }()
-		cfg.Store = OpenDir(empty)
+	if dir := stateDir(cfg.Store); dir != "" && isMissing(dir) { // the lock would create the directory
+		return cleanUpHost(cleanupConfig(cfg, GatewayID{}))
 	}
 	unlock, err := cfg.Store.Lock()
 	if err != nil {
@@ -45,14 +40,17 @@ func Cleanup(cfg Config) (err error) {
 	} else if !errors.Is(err, ErrNoState) {
 		return err
 	}
-	host := cleanupConfig(cfg, id)
+	return cleanUpHost(cleanupConfig(cfg, id))
+}
+
+func cleanUpHost(host router.CleanupConfig) error {
 	if err := router.CleanupLastRun(host); err != nil {
 		return err
 	}
 	if err := router.Cleanup(host); err != nil {
 		return err
 	}
-	return wgdev.RemoveControlSocket(cfg.Interface)
+	return wgdev.RemoveControlSocket(host.Interface)
 }
 
 func isMissing(path string) bool {

@@ -22,10 +22,10 @@ type store struct {
 	path string
 }
 
-// load reads the journal, and returns nil if there is none. It refuses a file
+// load reads the journal, and returns nil if the file or its directory is missing. It refuses a file
 // that another user could have written or put there.
 func (s store) load() (*journal, error) {
-	if err := checkDirectory(filepath.Dir(s.path)); err != nil {
+	if err := checkDirectory(filepath.Dir(s.path)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
 	// O_NOFOLLOW refuses a symbolic link, and O_NONBLOCK keeps a FIFO at this path from blocking the call.
