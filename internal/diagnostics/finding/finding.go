@@ -3,6 +3,7 @@
 package finding
 
 import (
+	"cmp"
 	"net/netip"
 	"slices"
 	"strings"
@@ -30,17 +31,26 @@ type Finding struct {
 	Prefix netip.Prefix `json:"prefix,omitzero"`
 }
 
-// String returns one line with the cause and, if there is one, the command or else the fix.
-func (f Finding) String() string {
-	switch {
-	case f.Command != "" && f.Host != "":
-		return f.Cause + "; fix, on " + f.Host + ": " + f.Command
-	case f.Command != "":
-		return f.Cause + "; fix: " + f.Command
-	case f.Fix != "":
-		return f.Cause + "; fix: " + f.Fix
+// Remedy returns the command of a finding, after "on HOST: " if it is for another host, or else the fix.
+func Remedy(f Finding) string {
+	if f.isForOtherHost() {
+		return "on " + f.Host + ": " + f.Command
 	}
-	return f.Cause
+	return cmp.Or(f.Command, f.Fix)
+}
+
+func (f Finding) isForOtherHost() bool { return f.Command != "" && f.Host != "" }
+
+// String returns one line with the cause and, if there is one, the remedy.
+func (f Finding) String() string {
+	switch remedy := Remedy(f); {
+	case remedy == "":
+		return f.Cause
+	case f.isForOtherHost():
+		return f.Cause + "; fix, " + remedy
+	default:
+		return f.Cause + "; fix: " + remedy
+	}
 }
 
 // Command joins words into a command for a POSIX shell, and quotes those that need it. Whatever is not a constant, an

@@ -1,9 +1,9 @@
 package ctl
 
 import (
-	"cmp"
 	"slices"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
@@ -17,10 +17,7 @@ func (s Status) fix() string {
 		causes = append(causes, f)
 	}
 	for _, f := range causes {
-		if f.Command != "" && f.Host != "" {
-			return "on " + f.Host + ": " + f.Command
-		}
-		if fix := cmp.Or(f.Command, f.Fix); fix != "" {
+		if fix := finding.Remedy(f); fix != "" {
 			return fix
 		}
 	}
