@@ -1,7 +1,6 @@
 package command
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"net/netip"
@@ -16,11 +15,7 @@ import (
 
 // checkDocumentUpgrade is the part of checkUpgrade that concerns the organisation of a running gateway of 0.6.0.
 // It returns the upgrade steps, and an error if the upgrade can stop traffic.
-func checkDocumentUpgrade(ctx context.Context, client *ctl.Client, s ctl.Status) (steps []string, _ error) {
-	p, err := ctl.Policy.Do(ctx, client, ctl.None{})
-	if err != nil {
-		return nil, err
-	}
+func checkDocumentUpgrade(ctx context.Context, client *ctl.Client, s ctl.Status, p core.Policy) (steps []string, _ error) {
 	local := p.Local
 	if s.Self.Issuer && len(p.Signers) == 0 { // the document of this issuer applies to the local rules of all gateways
 		if file, err := ctl.ExportFile.Do(ctx, client, ctl.None{}); err == nil {
@@ -50,7 +45,7 @@ func checkLocalAllowRules(p core.Policy, local []string) error {
 func documentSteps(s ctl.Status, p core.Policy, resolvers []string) (steps []string) {
 	others := filterPeers(s, func(peer core.PeerStatus) bool { return peer.Organisation != s.Self.Organisation })
 	if len(others) > 0 && s.Self.Issuer {
-		steps = append(steps, "the upgraded issuer names the present organisations ("+organisationNames(others, s.Mesh.Name)+") and their "+
+		steps = append(steps, "the upgraded issuer names the present organisations ("+otherOrganisations(s)+") and their "+
 			"prefixes in the document, unless it has imports already, so they keep their access; "+
 			"afterwards take your file from meshd export, or your rules from meshd policy show")
 	}
@@ -84,14 +79,15 @@ func documentSteps(s ctl.Status, p core.Policy, resolvers []string) (steps []str
 	return steps
 }
 
-// organisationNames lists the organisations of peers. The founder's organisation has the name of the mesh.
-func organisationNames(peers []core.PeerStatus, mesh string) string {
+// otherOrganisations lists the organisations that have a gateway, except this gateway's own.
+func otherOrganisations(s ctl.Status) string {
 	var names []string
-	for _, p := range peers {
-		names = append(names, cmp.Or(p.Organisation, mesh))
+	for _, o := range organisationsOf(s) {
+		if !o.Own && len(o.Gateways) > 0 {
+			names = append(names, o.Name)
+		}
 	}
-	slices.Sort(names)
-	return strings.Join(slices.Compact(names), ", ")
+	return strings.Join(names, ", ")
 }
 
 // hasRule reports whether an ACL has a rule with a verdict.

@@ -3,6 +3,7 @@ package command
 import (
 	"encoding/json"
 	"fmt"
+	"io"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -11,7 +12,10 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
+	"github.com/planetmesh/planetmesh/meshd/internal/serverconf"
+	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
 func TestCheckWithoutAFileChecksTheDefaultOne(t *testing.T) {
@@ -82,6 +86,51 @@ func TestCheckRefusesUpgrade(t *testing.T) {
 			t.Errorf("%s: got %v and %+v, want no error", name, err, result)
 		case tt.want != "" && (cli.ExitCode(err) != cli.ExitFaults || !strings.Contains(fmt.Sprint(result.Errors), tt.want)):
 			t.Errorf("%s: got %v and %+v, want exit code 3 and %q", name, err, result, tt.want)
+		}
+	}
+}
+
+func TestCheckNamesTheChangedDefaultsThatApply(t *testing.T) {
+	const about, status = `{"software": "meshd 0.6.0"}`, `{"self": {"compatibility": "0.5", "issuer": true}}`
+	for step, avoidedBy := range map[string]string{
+		"group 28789":   "device: netstack",
+		"meshd cleanup": "device: netstack",
+		"distance 125":  "routing: {distance: 1}",
+		"DNS queries":   "dns: {listen: off}",
+		"AES-256-GCM":   "cipher: chacha20-poly1305",
+		"will relay":    "relay: off",
+		"13 months":     "certificateLifetime: 720h",
+	} {
+		for config, want := range map[string]bool{"device: tun": true, avoidedBy: false} {
+			var out strings.Builder
+			root := newRoot()
+			root.SetArgs([]string{"check", "-", "--json", "--run", serveAnswers(t, about, status)})
+			root.SetIn(strings.NewReader(config))
+			root.SetOut(&out)
+			root.SetErr(io.Discard)
+			if err := root.ExecuteContext(t.Context()); err != nil || strings.Contains(out.String(), step) != want {
+				t.Errorf("with %q, want a step with %q: %t; got %v and %s", config, step, want, err, &out)
+			}
+		}
+	}
+}
+
+func TestCheckRefusesADenyRuleThatWillApplyToTheClientsOfAServerFile(t *testing.T) {
+	file := conf.OpenVPN{Server: &conf.Server{Original: conf.Original{Source: serverconf.Source{File: "server.conf"}}}}
+	for _, tt := range []struct {
+		entry         conf.OpenVPN
+		signed, local string
+		refused       bool
+	}{
+		{file, "deny from any to any", "", true},
+		{file, "", "deny from any to any", true},
+		{file, "allow from any to any", "", false},
+		{conf.OpenVPN{Server: new(conf.Server)}, "deny from any to any", "", false},
+	} {
+		c := conf.Default()
+		c.OpenVPN, c.ACL = []conf.OpenVPN{tt.entry}, []string{tt.local}
+		if err := checkServerRules(core.Policy{Text: tt.signed}, c); (err != nil) != tt.refused {
+			t.Errorf("%q and %q: %v", tt.signed, tt.local, err)
 		}
 	}
 }
