@@ -74,7 +74,8 @@ func (r *release) openWrtInfo(staged string, p platform, version string) *nfpm.I
 	info.Version = version
 	info.VersionSchema = "none"      // nfpm takes the version as it is
 	info.Description = meshd.summary // apk reads one line
-	info.Depends = []string{"kmod-tun", "kmod-nft-core"}
+	// Without conntrack's netlink interface, an offloaded flow would outlast the rule that denies it.
+	info.Depends = []string{"kmod-tun", "kmod-nft-core", "kmod-nf-conntrack-netlink"}
 	info.Scripts = nfpm.Scripts{
 		PreInstall:  filepath.Join(staged, "preinstall"),
 		PostInstall: filepath.Join(staged, "postinstall"),
