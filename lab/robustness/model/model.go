@@ -56,6 +56,8 @@ type daemon struct {
 	local    []*rule
 	strict   []*rule
 	accept   []scenario.Import
+
+	unknownTo []int // the sites that have got a new machine since this ephemeral member was revoked
 }
 
 func (d *daemon) runsLastRelease() bool { return d.Site.Has(scenario.Released) && !d.upgraded }
@@ -111,7 +113,15 @@ func (m *Model) Apply(step scenario.Step) {
 		if d.Site.N == step.Site.N {
 			m.applyToDaemon(step, d)
 		}
+		if bringsNewState(step.Op) && d.Is(scenario.Ephemeral, scenario.Leaf) && m.revoked(d.Endpoint) {
+			d.unknownTo = append(d.unknownTo, step.Site.N)
+		}
 	}
+}
+
+// bringsNewState reports whether a machine of the site starts without knowledge of the mesh's recent past.
+func bringsNewState(op scenario.Op) bool {
+	return op.Is(scenario.Restore, scenario.JoinSite, scenario.JoinStandby, scenario.Replace)
 }
 
 func (m *Model) applyToPolicy(step scenario.Step) {

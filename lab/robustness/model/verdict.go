@@ -162,7 +162,7 @@ func (m *Model) Encrypted(f scenario.Flow) bool {
 // A gateway keeps a prefix unreachable after its import has ended. A new or restored machine does not know of that import.
 func (m *Model) StaysEncrypted(f scenario.Flow) bool {
 	remembers := func(e scenario.Endpoint) bool {
-		hasNewState := m.last.Site.N == e.Site.N && m.last.Op.Is(scenario.Restore, scenario.JoinStandby, scenario.Replace)
+		hasNewState := m.last.Site.N == e.Site.N && bringsNewState(m.last.Op)
 		return !hasNewState && !m.daemon(e).runsLastRelease() && !m.revoked(e)
 	}
 	keepsEndedImport := m.isForMesh(f) && remembers(f.From) && remembers(f.To)
@@ -177,6 +177,10 @@ func (m *Model) isForMesh(f scenario.Flow) bool {
 		return false
 	}
 	if m.absent(f.From) || m.absent(f.To) {
+		return false
+	}
+	// The record of an ephemeral member does not outlast it, so a later machine cannot learn its address.
+	if d := m.daemons[f.To.Name]; d != nil && slices.Contains(d.unknownTo, f.From.Site.N) {
 		return false
 	}
 	return !f.To.Is(scenario.StaticRoute) || !m.sites[f.From.Site.N].diverted
