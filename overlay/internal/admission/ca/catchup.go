@@ -136,7 +136,7 @@ func (m *member) has(c *trust.Certificate) bool {
 	}
 	for _, certified := range c.Grants {
 		stored := m.Grants[certified.Prefix]
-		notShownYet := !stored.withdrawn() && stored.Shown < c.Generation
+		notShownYet := stored.isShownBy(certified) && stored.Shown < c.Generation
 		if notShownYet || stored.grantedAgainBy(certified) {
 			return false
 		}
@@ -154,6 +154,13 @@ func (m *member) ignoresGrantsOf(c *trust.Certificate) bool {
 // If c lacks such a prefix, an issuer has withdrawn the prefix between the two certificates.
 func (g grant) shownBefore(c *trust.Certificate) bool {
 	return !g.withdrawn() && g.Shown != 0 && g.Shown < c.Generation
+}
+
+// isShownBy reports whether a certificate's grant of the prefix stands for g. A certificate from before a withdrawal does not,
+// even if the prefix was granted again. Otherwise the certificate that followed the withdrawal would withdraw the new grant.
+func (g grant) isShownBy(certified trust.Grant) bool {
+	isOfEarlierGrant := certified.Number <= g.After && certified.Number < g.Number && g.After != 0
+	return !g.withdrawn() && !isOfEarlierGrant
 }
 
 // grantedAgainBy reports whether g is withdrawn, and a certificate's grant of the prefix was made after that withdrawal.
@@ -185,9 +192,8 @@ func (m *member) rowFor(c *trust.Certificate, now time.Time) *member {
 	if m.ignoresGrantsOf(c) {
 		return change
 	}
-	// Withdraw all prefixes of earlier certificates. The second loop overwrites the entries of the prefixes that c still has.
 	for prefix, stored := range m.Grants {
-		if stored.shownBefore(c) {
+		if stored.shownBefore(c) && !slices.Contains(c.Prefixes(), prefix) {
 			change.Grants[prefix] = stored.asWithdrawn(now)
 		}
 	}
@@ -196,7 +202,7 @@ func (m *member) rowFor(c *trust.Certificate, now time.Time) *member {
 		if stored.grantedAgainBy(certified) {
 			stored = stored.asGrantedAgain(certified.Number)
 		}
-		if !stored.withdrawn() { // A certificate from before a withdrawal does not cancel that withdrawal.
+		if stored.isShownBy(certified) {
 			change.Grants[certified.Prefix] = grant{Turn: stored.Turn, Number: certified.Number, Shown: c.Generation}
 		}
 	}

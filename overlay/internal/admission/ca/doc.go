@@ -26,6 +26,7 @@
 //	grant.Shown        the highest generation with the prefix that the member has shown; 0 if there is none
 //	grant.Turn         orders the changes of one grant; even while the prefix is granted, odd while it is withdrawn
 //	grant.Number       the grant number in certificates; if grants conflict, the lower number wins
+//	grant.After        the highest number that was withdrawn before the operator granted the prefix again
 //
 // # States
 //

@@ -123,6 +123,7 @@ type grant struct {
 	Number uint64    `json:"number,omitempty"`
 	Shown  uint64    `json:"shown,omitempty"` // the highest shown generation with the prefix; zero if there is none
 	At     time.Time `json:"at,omitzero"`     // the time of the withdrawal; see ledger.renewWithdrawals
+	After  uint64    `json:"after,omitempty"` // the Number of the withdrawal that this grant has ended; zero if there was none
 }
 
 func (g grant) withdrawn() bool { return g.Turn%2 == 1 }
@@ -148,7 +149,7 @@ func (g grant) join(other grant) grant {
 	if !g.withdrawn() && g.Number != 0 && other.Number != 0 {
 		number = min(g.Number, other.Number) // the lower number wins conflicts
 	}
-	return grant{Turn: g.Turn, Number: number, Shown: max(g.Shown, other.Shown), At: latest(g.At, other.At)}
+	return grant{Turn: g.Turn, Number: number, Shown: max(g.Shown, other.Shown), At: latest(g.At, other.At), After: max(g.After, other.After)}
 }
 
 // nextTurn returns the turn for an operator's withdrawal or grant. The turn is at least twice the Unix time in minutes,

@@ -108,7 +108,8 @@ func (i *Issuer) widen(
 		change := m.withdrawal(replaced, now)
 		for _, g := range chain.Certificate.Grants {
 			if slices.Contains(out.Added, g.Prefix) {
-				change.Grants[g.Prefix] = grant{Turn: m.Grants[g.Prefix].nextTurn(false, now), Number: g.Number}
+				withdrawal := m.Grants[g.Prefix] // zero if the member never had the prefix
+				change.Grants[g.Prefix] = grant{Turn: withdrawal.nextTurn(false, now), Number: g.Number, After: withdrawal.Number}
 			}
 		}
 		l.members.merge(origin, change)
@@ -210,6 +211,15 @@ func (i *Issuer) NextGrants(chain trust.Chain) []netip.Prefix {
 		m = m.join(m.rowFor(c, now))
 	}
 	return i.nextGrantsLocked(m, chain, now)
+}
+
+// SignedAfter reports whether the holder of c was given a later certificate. The holder may use that certificate although
+// no record shows it yet.
+func (i *Issuer) SignedAfter(c *trust.Certificate) bool {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	m := i.ledger.members.rows[originOf(c)]
+	return m.live() && m.Generation > c.Generation
 }
 
 // nextGrantsLocked returns the grants of m for the certificate after that of a chain. As a rule, these are all prefixes that

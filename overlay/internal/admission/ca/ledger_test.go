@@ -6,12 +6,14 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"net/netip"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/declared"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state/statetest"
@@ -36,7 +38,7 @@ func randomRows(r *rand.Rand) rows {
 		out.Members[key{byte(1 + small())}] = &member{
 			certFields: certFields{uint64(small()), name(), name(), key{byte(1 + small())}, small() == 0},
 			Generation: uint64(small()), Until: at(), Ran: small() == 0,
-			Grants: map[netip.Prefix]grant{prefix(): {small(), uint64(small()), uint64(small()), at()}},
+			Grants: map[netip.Prefix]grant{prefix(): {small(), uint64(small()), uint64(small()), at(), uint64(small())}},
 			Issued: small(), HandedOver: small(), Removed: small(), Replaced: small(), Recovered: small(), Ended: at(),
 		}
 		t := &ledgerTicket{Key: make([]byte, 32), Cancelled: small() == 0}
@@ -266,6 +268,30 @@ func TestLaterCertificateCorrectsTheGrantsOfABackup(t *testing.T) {
 	change(f.Narrow(meshtypes.WidenRequest{Gateway: "gw-two", Prefixes: prefixes("10.22.0.0/16")}))
 	if got := statetest.Must(backup.Renew(chain, f.now)).Certificate.Prefixes(); len(got) != 1 || got[0] != two[0] {
 		t.Errorf("grants %v, want %v", got, two)
+	}
+}
+
+// Records are rate-limited, so the issuer may see the member's certificates only after the third command.
+func TestCertificatesFromBeforeAGrantDoNotWithdrawIt(t *testing.T) {
+	f := newFounder(t)
+	_, first := f.redeem(f.mustTicket("two"), newKeys())
+	req := meshtypes.WidenRequest{Gateway: "gw-two", Prefixes: two}
+	renew := func(_ meshtypes.Widened, _ trust.IdentityKey, err error) trust.Chain {
+		return statetest.Must(f.Renew(statetest.Must(first, err), f.now))
+	}
+	granted := renew(f.Widen(req, f.now))
+	released := renew(f.Narrow(req))
+	if _, _, err := f.Widen(req, f.now); err != nil {
+		t.Fatal(err)
+	}
+	f.restart()
+	for _, late := range []trust.Chain{granted, released} {
+		if err := f.Learn(&record.Record{Chain: late}, f.now); err != nil {
+			t.Fatal(err)
+		}
+		if got := f.NextGrants(late); !slices.Equal(got, two) {
+			t.Errorf("after generation %d: grants %v, want %v", late.Certificate.Generation, got, two)
+		}
 	}
 }
 

@@ -131,7 +131,9 @@ func (s *Service) deliverGrants(ctx context.Context, i *ca.Issuer, id trust.Gate
 	if !ok {
 		return fmt.Errorf("no record of it is known: %w", peers.ErrNoPath)
 	}
-	if sameGrants(prefixes, r.Chain.Certificate.Prefixes()) && i.HasCurrentRoles(r.Chain.Certificate) {
+	c := r.Chain.Certificate
+	recordLags := i.SignedAfter(c) // the gateway may then have other grants than its record shows
+	if !recordLags && sameGrants(prefixes, c.Prefixes()) && i.HasCurrentRoles(c) {
 		return nil
 	}
 	return s.askToRenew(ctx, id)

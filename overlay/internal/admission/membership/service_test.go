@@ -103,6 +103,23 @@ func TestMemberFetchesItsNextCertificate(t *testing.T) {
 	})
 }
 
+// The issuer gets none of the member's new records, as if they were still on their way.
+func TestEachChangeOfAGrantReachesTheMemberBeforeItsRecordArrives(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		issuer, member := newPair(t)
+		added := netip.MustParsePrefix("10.3.0.0/16")
+		req := meshtypes.WidenRequest{Gateway: "gw-two", Prefixes: []netip.Prefix{added}}
+		widened := statetest.Must(issuer.Widen(t.Context(), req))
+		if widened.Pending != nil || !slices.Contains(member.self.Granted(), added) {
+			t.Fatalf("after the grant: %v, pending: %v", member.self.Granted(), widened.Pending)
+		}
+		narrowed := statetest.Must(issuer.Narrow(t.Context(), issuer.Issuer(), req))
+		if narrowed.Pending != nil || slices.Contains(member.self.Granted(), added) {
+			t.Errorf("after the release: %v, pending: %v", member.self.Granted(), narrowed.Pending)
+		}
+	})
+}
+
 func TestRenewalRequestNeedsTheKeyOfAnExpiredCertificate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		issuer, member := newPair(t)
