@@ -16,7 +16,8 @@ import (
 // A queue stands while its delay stays above receiveTarget.
 //
 // A high delay has two possible causes: an overload, or a pause in which the process got no CPU. The queue of a pause
-// drains by itself, so the stricter rules apply only after much traffic has passed (loadedBytes, floodMessages).
+// drains by itself, so CoDel's interval shortens only after much traffic has passed (loadedBytes), and pauses do not count
+// towards the second stage (maxReadGap).
 type aqm struct {
 	// grace is how much longer than codel.Interval a queue must stand before its senders count as unresponsive.
 	grace time.Duration
@@ -26,8 +27,11 @@ type aqm struct {
 	signalPending bool          // the current message may carry that signal, as a mark or drop
 	firstDelay    time.Duration // the first delay above the target
 	bytes         int           // bytes received since the delay rose above the target, up to loadedBytes
+	messages      int64         // messages received since then
+	stood         time.Duration // the time since then, without the pauses of the reader
+	observed      time.Duration // when the last message was received
 	standingDelay time.Duration // the delay of the current message once the senders count as unresponsive, else 0
-	messages      int           // messages received since standingDelay became nonzero
+	flooded       bool          // the senders count as unresponsive, and the queue holds more than floodMessages
 }
 
 const (
@@ -55,8 +59,11 @@ const (
 	// windowGrace is the grace of a reader with Config.Overloads. That reader shrinks its TCP receive windows by a
 	// quarter in each round trip, so a large window needs several round trips to drain the queue.
 	windowGrace = 2 * time.Second
-	// floodMessages is how many messages a standing queue must have held before short datagrams are dropped. With
-	// fewer messages, the cause of the delay is that the process got no CPU, and drops would not help.
+	// maxReadGap is the most time between two messages that counts towards the second stage. In a longer gap the process
+	// got no CPU, which says nothing about the senders. Dropping their backlog would cost each TCP flow its whole window.
+	maxReadGap = 10 * time.Millisecond
+	// floodMessages is how many messages a standing queue must hold before short datagrams are dropped. A shorter queue may
+	// consist of the acknowledgements of many TCP flows. Drops would not slow those down, and would hit pings as well.
 	floodMessages = 1000
 	// bulkSize is the minimum length of a datagram that CoDel marks or drops. Flows cannot be told apart before
 	// decryption, and this limit spares pings, acknowledgements and heartbeats.
@@ -87,6 +94,11 @@ func (a *aqm) observe(now, delay, rtt time.Duration, size int) {
 		*a = aqm{grace: a.grace, codel: a.codel}
 		return
 	}
+	if a.messages > 0 {
+		a.stood += min(now-a.observed, maxReadGap)
+	}
+	a.observed = now
+	a.messages++
 	a.firstDelay = cmp.Or(a.firstDelay, delay)
 	if signal {
 		a.unsignaled = signalReach
@@ -94,9 +106,10 @@ func (a *aqm) observe(now, delay, rtt time.Duration, size int) {
 	// The short interval of a nearby sender must not hurry the signal to a distant sender.
 	a.signalPending = a.unsignaled > 0 && a.codel.Above(now) >= interval
 	a.bytes = min(a.bytes+size, loadedBytes)
-	if a.codel.Above(now) >= codel.Interval+a.grace { // The queue has stood for so long that the second stage begins.
+	if a.stood >= codel.Interval+a.grace { // The queue has stood for so long that the second stage begins.
 		a.standingDelay = delay
-		a.messages = min(a.messages, floodMessages) + 1
+		queued := float64(a.messages) / a.codel.Above(now).Seconds() * delay.Seconds() // the rate times the delay (Little's law)
+		a.flooded = a.messages > floodMessages && queued > floodMessages
 	}
 }
 
@@ -120,7 +133,7 @@ func (a *aqm) decide(size int, tos byte, sender share) action {
 	switch {
 	case sender.belowAverage && a.standingDelay <= maxSparedDelay:
 		return pass
-	case a.standingDelay > maxDelay && a.messages > floodMessages: // A flood loses datagrams of every size.
+	case a.standingDelay > maxDelay && a.flooded: // A flood loses datagrams of every size.
 		return drop
 	case a.standingDelay > maxBulkDelay && size >= bulkSize:
 		return drop

@@ -1,7 +1,9 @@
 package udp
 
 import (
+	"cmp"
 	"net/netip"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -17,10 +19,11 @@ func TestReceiverBoundsTheWaitingTime(t *testing.T) {
 	for name, row := range map[string]struct {
 		delay, lasts, rtt time.Duration
 		falls             time.Duration // the delay, each millisecond
+		gap               time.Duration // between two datagrams; 0 means a millisecond
 		emptyEvery        int
 		size              int
 		tos               byte
-		marks, drops      int // of a datagram each millisecond
+		marks, drops      int
 	}{
 		"short queue":                  {delay: ms, lasts: time.Second, size: 1400},
 		"burst":                        {delay: 90 * ms, lasts: 90 * ms, size: 1400},
@@ -29,7 +32,10 @@ func TestReceiverBoundsTheWaitingTime(t *testing.T) {
 		"standing queue, ECN":          {delay: 10 * ms, lasts: 300 * ms, size: 1400, tos: ECT0, marks: 3},
 		"standing queue, pings":        {delay: 30 * ms, lasts: 300 * ms, size: 116},
 		"sender that keeps its speed":  {delay: 30 * ms, lasts: 300 * ms, size: 1400, tos: ECT0, drops: 200},
-		"flood of short packets":       {delay: 60 * ms, lasts: 1300 * ms, size: 116, drops: 200},
+		"flood of short packets":       {delay: 60 * ms, gap: ms / 100, lasts: 120 * ms, size: 116, drops: 2000},
+		"flood at a slow host":         {delay: 1100 * ms, lasts: 1200 * ms, size: 116, drops: 200},
+		"acknowledgements at a hub":    {delay: 100 * ms, gap: ms / 4, lasts: 2 * time.Second, size: 116},
+		"host that is often paused":    {delay: 150 * ms, gap: 150 * ms, lasts: 900 * ms, size: 1400, tos: ECT0, marks: 5},
 		"nearby sender on a busy host": {delay: 30 * ms, lasts: 90 * ms, rtt: ms, size: 1400},
 		"nearby sender at full speed":  {delay: 30 * ms, lasts: 20 * ms, rtt: ms, size: 64 << 10, drops: 3},
 		"backlog of a pause":           {delay: 100 * ms, falls: 2 * ms, lasts: 50 * ms, rtt: ms, size: 64 << 10},
@@ -40,11 +46,12 @@ func TestReceiverBoundsTheWaitingTime(t *testing.T) {
 			a      aqm
 			counts [3]int
 		)
-		for i := range int(row.lasts / ms) {
+		gap := cmp.Or(row.gap, ms)
+		for i := range int(row.lasts / gap) {
 			if row.emptyEvery > 0 && i%row.emptyEvery == 0 {
 				a.observeEmpty()
 			}
-			a.observe(time.Duration(i)*ms, row.delay-time.Duration(i)*row.falls, row.rtt, row.size)
+			a.observe(time.Duration(i)*gap, row.delay-time.Duration(i)*row.falls, row.rtt, row.size)
 			counts[a.decide(row.size, row.tos, share{fraction: 1, heavy: true})]++
 		}
 		if counts[mark] != row.marks || counts[drop] != row.drops {
@@ -109,14 +116,18 @@ func TestOverloadDropsDataAndKeepsControl(t *testing.T) {
 	b, self, read := openIdle(t, nil)
 	awaitTimestamps(t)
 	long := func(first byte) []byte { return append([]byte{first}, make([]byte, bulkSize-1)...) }
-	for _, datagram := range [][]byte{{0x80}, {0x80}, long(4), long(4), {4}, long(0x80)} {
+	const steps = int(codel.Interval/maxReadGap) + 1
+	slowlyRead := slices.Repeat([][]byte{{0x80}}, steps)
+	for _, datagram := range append(slowlyRead, []byte{0x80}, long(4), long(4), []byte{4}, long(0x80)) {
 		if err := b.Send([][]byte{datagram}, self); err != nil {
 			t.Fatal(err)
 		}
 	}
 	time.Sleep(2 * receiveTarget)
-	read()
-	time.Sleep(110 * time.Millisecond)
+	for range slowlyRead {
+		read()
+		time.Sleep(maxReadGap)
+	}
 	for i, want := range []int{1, 0, 0, 1, bulkSize} {
 		if got, _ := read(); len(got) != want {
 			t.Errorf("datagram %d has %d bytes, want %d", i, len(got), want)
