@@ -1,13 +1,14 @@
 package fw
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
+	"github.com/mdlayher/netlink"
 	"golang.org/x/sys/unix"
 )
 
@@ -64,16 +65,11 @@ func (c countingChain[Name]) read(f *Firewall) (map[Name]uint64, error) {
 	return readChains(f, c)
 }
 
-// readChains reads the chains in order, through one socket.
+// readChains reads the chains in order.
 func readChains[Name comparable](f *Firewall, chains ...countingChain[Name]) (map[Name]uint64, error) {
-	conn, err := f.conn(nftables.AsLasting())
-	if err != nil {
-		return nil, fmt.Errorf("read counters: %w", err)
-	}
-	defer func() { _ = conn.CloseLasting() }()
 	packets := make(map[Name]uint64)
 	for _, c := range chains {
-		counters, err := f.readCounters(conn, c.chain.Name)
+		counters, err := f.readCounters(c.chain.Name)
 		if err != nil {
 			return nil, fmt.Errorf("read the counters of chain %s: %w", c.chain.Name, err)
 		}
@@ -88,19 +84,42 @@ func readChains[Name comparable](f *Firewall, chains ...countingChain[Name]) (ma
 }
 
 // readCounters returns the packets of each rule that has a counter, or nothing if another process has changed the chain.
-func (f *Firewall) readCounters(c *nftables.Conn, chain string) (packets []uint64, _ error) {
-	rules, err := c.GetRules(&nftables.Table{Family: nftables.TableFamilyINet, Name: f.table}, &nftables.Chain{Name: chain})
-	installed := []byte(f.content.sharedComment(chain))
+func (f *Firewall) readCounters(chain string) (packets []uint64, _ error) {
+	rules, err := f.listRules(f.table, chain)
+	if err != nil {
+		return nil, err
+	}
+	installed := f.content.sharedComment(chain)
 	for _, r := range rules {
-		if !bytes.Contains(r.UserData, installed) {
+		if !strings.HasPrefix(r.comment, installed) {
 			return nil, nil
 		}
-		for _, e := range r.Exprs {
-			if counter, ok := e.(*expr.Counter); ok {
-				packets = append(packets, counter.Packets)
-				break
-			}
+		counter, err := r.counter()
+		if err != nil {
+			return nil, err
+		}
+		if counter != nil {
+			packets = append(packets, counter.Packets)
 		}
 	}
-	return packets, kernelError(err)
+	return packets, nil
+}
+
+// counter returns the first counter of the rule, or nil.
+func (r listedRule) counter() (counter *expr.Counter, _ error) {
+	list, err := netlink.NewAttributeDecoder(r.expressions)
+	if err != nil {
+		return nil, err
+	}
+	for counter == nil && list.Next() {
+		list.Nested(func(e *netlink.AttributeDecoder) error {
+			isCounter := e.Next() && e.Type() == unix.NFTA_EXPR_NAME && e.String() == "counter"
+			if !isCounter || !e.Next() { // the data follows the name
+				return nil
+			}
+			counter = new(expr.Counter)
+			return expr.Unmarshal(byte(nftables.TableFamilyINet), e.Bytes(), counter)
+		})
+	}
+	return counter, list.Err()
 }

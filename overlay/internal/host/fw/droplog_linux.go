@@ -52,7 +52,7 @@ func (k kernel) openDropLog() (dropLog, error) {
 	if err != nil {
 		return dropLog{}, err
 	}
-	conn, err := k.dial()
+	conn, err := k.dial(nil)
 	if err != nil {
 		return dropLog{}, err
 	}

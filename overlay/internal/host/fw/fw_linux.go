@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"github.com/google/nftables"
+	"github.com/mdlayher/netlink"
+	"golang.org/x/sys/unix"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/support/fdset"
 )
@@ -241,50 +243,33 @@ func (f *Firewall) committedMain(chains []chainRules) {
 
 // changeTable changes some chains of the table in one transaction.
 func (f *Firewall) changeTable(change tableChange) error {
-	c, err := f.conn()
-	if err != nil {
-		return err
-	}
-	t := &nftables.Table{Family: nftables.TableFamilyINet, Name: f.table}
-	named := func(chain *nftables.Chain) *nftables.Chain { return &nftables.Chain{Table: t, Name: chain.Name} }
-	for _, chain := range change.created {
-		c.AddChain(named(chain))
-	}
-	for _, chain := range change.flushed {
-		c.FlushChain(named(chain))
-	}
-	for _, r := range change.rules {
-		c.AddRule(&nftables.Rule{Table: t, Chain: r.chain, Exprs: r.exprs, UserData: encodeComment(r.comment)})
-	}
-	for _, chain := range change.deleted {
-		c.DelChain(named(chain))
-	}
-	return c.Flush()
+	return f.withTable(func(t *tableSocket) error { return t.change(change) })
 }
 
 // replaceTable replaces the table in one transaction. described is the content of the chains.
 func (f *Firewall) replaceTable(chains []chainRules, described content) error {
-	c, err := f.conn()
+	err := f.withTable(func(t *tableSocket) error {
+		add := t.message(unix.NFT_MSG_NEWTABLE, netlink.Create, func(a *netlink.AttributeEncoder) {
+			a.Uint32(unix.NFTA_TABLE_FLAGS, 0)
+		})
+		empty := []netlink.Message{add, t.deleteMessage(), add} // the first message keeps the deletion from failing
+		return kernelError(t.commit(append(empty, t.contentMessages(chains, described)...)...))
+	})
+	if err != nil {
+		return fmt.Errorf("set table inet %s: %w", f.table, err)
+	}
+	return nil
+}
+
+// withTable calls use with a socket for the table.
+func (f *Firewall) withTable(use func(*tableSocket) error) error {
+	t, err := f.openTable(nftables.TableFamilyINet, f.table)
 	if err != nil {
 		return err
 	}
-	t := &nftables.Table{Family: nftables.TableFamilyINet, Name: f.table}
-	c.AddTable(t) // so that DelTable cannot fail
-	c.DelTable(t)
-	c.AddTable(t)
-	for _, ch := range chains {
-		ch.chain.Table = t
-		c.AddChain(ch.chain)
-	}
-	for i, ch := range chains {
-		for n, exprs := range ch.rules {
-			c.AddRule(&nftables.Rule{Table: t, Chain: ch.chain, Exprs: exprs, UserData: encodeComment(described[i].comments[n])})
-		}
-	}
-	if err := c.Flush(); err != nil {
-		return fmt.Errorf("set table inet %s: %w", f.table, kernelError(err))
-	}
-	return nil
+	defer t.conn.Close()
+	t.commented = true
+	return use(t)
 }
 
 // Close deletes our tables, except for the kill switch. It is idempotent; later calls of Apply return

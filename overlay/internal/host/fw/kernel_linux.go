@@ -20,8 +20,8 @@ type kernel struct {
 }
 
 // conn returns a connection of the nftables library.
-func (k kernel) conn(options ...nftables.ConnOption) (*nftables.Conn, error) {
-	c, err := nftables.New(append(options, nftables.WithTestDial(k.fake), nftables.WithSockOptions(growBuffers))...)
+func (k kernel) conn() (*nftables.Conn, error) {
+	c, err := nftables.New(nftables.WithTestDial(k.fake), nftables.WithSockOptions(growBuffers))
 	if err != nil {
 		return nil, kernelError(err)
 	}
@@ -47,13 +47,18 @@ func growBuffers(c *netlink.Conn) error {
 }
 
 // dial returns a plain netlink socket, for the messages that the nftables library cannot encode or decode.
-func (k kernel) dial() (*netlink.Conn, error) {
+func (k kernel) dial(cfg *netlink.Config) (*netlink.Conn, error) {
 	if k.fake != nil {
 		return nltest.Dial(k.fake), nil
 	}
-	c, err := netlink.Dial(unix.NETLINK_NETFILTER, nil)
+	c, err := netlink.Dial(unix.NETLINK_NETFILTER, cfg)
 	return c, kernelError(err)
 }
+
+// replyBuffer is the buffer for the replies to a request. The kernel makes the parts of a listing as long as the reader's buffer,
+// up to 32 KiB (netlink_recvmsg in net/netlink/af_netlink.c). It walks the rules from the beginning for each part, so short parts
+// make the listing of a large table slow.
+const replyBuffer = 32 << 10
 
 // request sends one nftables request of the kind NFT_MSG_*, on a socket of its own, and returns the replies.
 func (k kernel) request(kind uint16, flags netlink.HeaderFlags, family nftables.TableFamily, attributes ...netlink.Attribute) ([]netlink.Message, error) {
@@ -61,7 +66,7 @@ func (k kernel) request(kind uint16, flags netlink.HeaderFlags, family nftables.
 	if err != nil {
 		return nil, err
 	}
-	c, err := k.dial()
+	c, err := k.dial(&netlink.Config{MessageBufferSize: replyBuffer})
 	if err != nil {
 		return nil, err
 	}
@@ -131,16 +136,33 @@ func (k kernel) rulesetGeneration() (uint32, error) {
 	return 0, errors.New("count changes: no answer")
 }
 
-// comments returns the comments of all rules in a table of family inet, in order, with "" for a rule without a
-// comment. It does not decode the rules, because the library cannot decode every expression that it can encode
-// (expr.Ct with a direction).
-func (k kernel) comments(table string) ([]string, error) {
-	replies, err := k.request(unix.NFT_MSG_GETRULE, netlink.Dump, nftables.TableFamilyINet,
-		netlink.Attribute{Type: unix.NFTA_RULE_TABLE, Data: append([]byte(table), 0)})
+// comments returns the comments of all rules in a table of family inet, in order, with "" for a rule without a comment.
+func (k kernel) comments(table string) (all []string, _ error) {
+	rules, err := k.listRules(table, "")
+	for _, r := range rules {
+		all = append(all, r.comment)
+	}
+	return all, err
+}
+
+// listedRule is a rule in the kernel. Its expressions stay encoded, because the library decodes them slowly, and cannot decode
+// every expression that it can encode (expr.Ct with a direction).
+type listedRule struct {
+	comment     string
+	expressions []byte
+}
+
+// listRules returns the rules of a chain in a table of family inet, in order. The chain "" stands for all chains.
+func (k kernel) listRules(table, chain string) ([]listedRule, error) {
+	filter := []netlink.Attribute{{Type: unix.NFTA_RULE_TABLE, Data: append([]byte(table), 0)}}
+	if chain != "" {
+		filter = append(filter, netlink.Attribute{Type: unix.NFTA_RULE_CHAIN, Data: append([]byte(chain), 0)})
+	}
+	replies, err := k.request(unix.NFT_MSG_GETRULE, netlink.Dump, nftables.TableFamilyINet, filter...)
 	if err != nil {
 		return nil, fmt.Errorf("list rules: %w", err)
 	}
-	var all []string
+	var all []listedRule
 	for _, a := range replies {
 		if a.Header.Type != nftablesMessage(unix.NFT_MSG_NEWRULE) || len(a.Data) < nfgenmsgLen {
 			continue
@@ -150,20 +172,22 @@ func (k kernel) comments(table string) ([]string, error) {
 			return nil, fmt.Errorf("list rules: %w", err)
 		}
 		ruleTable := ""
-		comment := ""
+		var rule listedRule
 		for d.Next() {
 			switch d.Type() {
 			case unix.NFTA_RULE_TABLE:
 				ruleTable = d.String()
 			case unix.NFTA_RULE_USERDATA:
-				comment = decodeComment(d.Bytes())
+				rule.comment = decodeComment(d.Bytes())
+			case unix.NFTA_RULE_EXPRESSIONS:
+				rule.expressions = d.Bytes()
 			}
 		}
 		if err := d.Err(); err != nil {
 			return nil, fmt.Errorf("list rules: %w", err)
 		}
 		if ruleTable == table { // old kernels list the rules of all tables
-			all = append(all, comment)
+			all = append(all, rule)
 		}
 	}
 	return all, nil

@@ -77,13 +77,8 @@ func localCounter(link string) chainRules {
 func (f *Firewall) Routed() (Routed, error) {
 	f.lock()
 	defer f.unlock()
-	conn, err := f.conn(nftables.AsLasting())
-	if err != nil {
-		return Routed{}, fmt.Errorf("read counters: %w", err)
-	}
-	defer func() { _ = conn.CloseLasting() }()
-	forwarded, errForwarded := f.readCounters(conn, forwardChain)
-	local, errLocal := f.readCounters(conn, inputChain)
+	forwarded, errForwarded := f.readCounters(forwardChain)
+	local, errLocal := f.readCounters(inputChain)
 	// The forward chain counts at its jumps to "inbound" and "outbound", and the input chain has one counter.
 	if len(forwarded) != 2 || len(local) != 1 {
 		return Routed{}, fmt.Errorf("read counters: %w", cmp.Or(errForwarded, errLocal, errChainChanged))
