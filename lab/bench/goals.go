@@ -12,9 +12,9 @@ import (
 // judgedFactor is how many times options.duration a flow lasts whose figure has a goal. One second varies too much for a verdict.
 const judgedFactor = 5
 
-// These variants have flows of that length in the sections lan and cpu. In the section hub, all variants have.
+// These variants have flows of that length in the sections lan and cpu. In the section hub, the largest hubs have.
 var (
-	judgedByRate = []string{tailscale, nebula, meshd}
+	judgedByRate = []string{tailscale, meshd}
 	judgedByCPU  = []string{meshd, meshdChaCha20, meshdNoAVX2, earlier, earlierNoAVX2}
 )
 

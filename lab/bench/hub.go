@@ -74,35 +74,50 @@ func measureHub(ctx context.Context, o options, p programs, out io.Writer) (_ st
 			return "", fmt.Errorf("%v: %w", c, err)
 		}
 	}
-	if err := sleep.For(ctx, settlingFactor*o.duration); err != nil {
-		return "", err
-	}
-	for round := range o.rounds {
-		for _, d := range directions {
-			for _, c := range rotated(r.cases, round) {
-				row := hubRow{c, d}
-				b := all[slices.Index(r.cases, c)]
-				s, err := b.loadHub(ctx, row, o.duration)
-				if err != nil {
-					return "", fmt.Errorf("round %d, %v: %w%s", round+1, row, err, b.logs())
-				}
-				r.results[row] = append(r.results[row], s)
-				fmt.Fprintf(out, "round %d/%d  %-14s  %3d peers  %-8s  %.2f\n", round+1, o.rounds, c.variant, c.busy, d, s)
+	settled := time.Now().Add(settlingFactor * o.duration)
+	for _, busy := range o.peers {
+		length := o.duration
+		if busy == slices.Max(o.peers) { // only the largest hub has goals for its fairness and delay
+			length *= judgedFactor
+			if err := sleep.For(ctx, time.Until(settled)); err != nil {
+				return "", err
 			}
+		}
+		if err := r.measureSize(ctx, o, all, busy, length, out); err != nil {
+			return "", err
 		}
 	}
 	return r.markdown(), nil
 }
 
-// loadHub runs one TCP flow for each busy peer, and measures for judgedFactor times the duration after a warm-up.
-func (b bed) loadHub(ctx context.Context, row hubRow, duration time.Duration) (s hubSample, err error) {
+// measureSize runs all rounds of the hubs with so many busy peers. all has the worlds of r.cases.
+func (r hubReport) measureSize(ctx context.Context, o options, all beds, busy int, length time.Duration, out io.Writer) error {
+	for round := range o.rounds {
+		for _, d := range directions {
+			for _, name := range rotated(o.chosenOf(hubVariants), round) {
+				row := hubRow{hubCase{name, busy}, d}
+				b := all[slices.Index(r.cases, row.hubCase)]
+				s, err := b.loadHub(ctx, row, o.duration, length)
+				if err != nil {
+					return fmt.Errorf("round %d, %v: %w%s", round+1, row, err, b.logs())
+				}
+				r.results[row] = append(r.results[row], s)
+				fmt.Fprintf(out, "round %d/%d  %-14s  %3d peers  %-8s  %.2f\n", round+1, o.rounds, name, busy, d, s)
+			}
+		}
+	}
+	return nil
+}
+
+// loadHub runs one TCP flow for each busy peer, and measures for the given length after a warm-up of half the duration.
+func (b bed) loadHub(ctx context.Context, row hubRow, duration, length time.Duration) (s hubSample, err error) {
 	const pingInterval = 10 * time.Millisecond
 	flows := make([]tcpFlow, row.busy)
 	for i := range flows {
 		flows[i] = tcpFlow{client: hubPeer(i + 1).host(), download: row.direction == hubSends, received: new(atomic.Int64)}
 	}
 	var echoes []echo
-	err = b.during(ctx, tcpTraffic(flows), (1+judgedFactor)*duration, func(ctx context.Context) error {
+	err = b.during(ctx, tcpTraffic(flows), duration+length, func(ctx context.Context) error {
 		if err := sleep.For(ctx, duration/2); err != nil {
 			return err
 		}
@@ -110,7 +125,7 @@ func (b bed) loadHub(ctx context.Context, row hubRow, duration time.Duration) (s
 		began := time.Now()
 		takeReceived(flows)
 		var errPing error
-		echoes, errPing = b.ping(ctx, int(judgedFactor*duration/pingInterval), pingInterval)
+		echoes, errPing = b.ping(ctx, int(length/pingInterval), pingInterval)
 		bytes := takeReceived(flows)
 		after, errAfter := b.cpu()
 		var process sample
