@@ -133,6 +133,7 @@ func (m *benchMesh) create(size benchtest.Size) {
 	}
 	m.startPeer(m.peerStore, 1)
 	m.step("await 'gw-site1 +up' status", 0)
+	m.step("await ' 1 of [0-9]+ other gateways up' status", 0) // policy set waits for each gateway that counts as up
 	m.step("policy set acl", 0)
 	m.awaitACL()
 	m.close()
