@@ -121,6 +121,9 @@ func (s *Service) remind(ctx context.Context) {
 // deliverGrants makes a gateway renew, unless its certificate already has these prefixes and its current roles.
 // An error says why the gateway has not renewed yet.
 func (s *Service) deliverGrants(ctx context.Context, i *ca.Issuer, id trust.GatewayID, prefixes []netip.Prefix) error {
+	if err := s.awaitNewHolder(ctx, i, id, prefixes); err != nil {
+		return err
+	}
 	if id == s.self.ID {
 		if sameGrants(prefixes, s.self.Granted()) && i.HasCurrentRoles(s.self.Certificate()) {
 			return nil
