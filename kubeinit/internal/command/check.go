@@ -27,7 +27,8 @@ latency, loss, MTU and clock skew. It prints a matrix by site, and the cause and
 unreachable host is a finding; the other hosts are still checked.
 Exit code 3 means that at least one finding is an error.
 
-With --firewall it contacts no host, and prints the firewall rules that the cluster needs.`,
+With --firewall it only prints the firewall rules that the cluster needs. It then contacts no host, unless the
+inventory omits podSupernet, which the control planes of an existing cluster know.`,
 		Example: `  kubeinit check -f cluster.yaml
   kubeinit check -f cluster.yaml --firewall ufw`,
 		Args: cobra.NoArgs,
@@ -44,9 +45,12 @@ With --firewall it contacts no host, and prints the firewall rules that the clus
 				return err
 			}
 			if firewallKind != "" {
+				if err := cluster.FindPodSupernet(cmd.Context(), console(cmd), file, inv); err != nil {
+					return err
+				}
 				return printRules(std.Out, inv, firewall.Kind(firewallKind))
 			}
-			return cluster.Check(cmd.Context(), console(cmd), inv, func(r *preflight.Report, more []preflight.Finding) error {
+			return cluster.Check(cmd.Context(), console(cmd), file, inv, func(r *preflight.Report, more []preflight.Finding) error {
 				return printFindings(std.Out, inv, r, more, asJSON)
 			})
 		},

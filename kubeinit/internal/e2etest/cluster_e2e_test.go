@@ -190,7 +190,7 @@ func (c *cluster) assertConverged() {
 	}
 	c.awaitNodesReady()
 	got := c.kubectl("get", "nodes", "-o", `jsonpath={range .items[*]}{.metadata.name} {.status.addresses[?(@.type=="InternalIP")].address} {.spec.podCIDR}{"\n"}{end}`)
-	for _, want := range []string{"master01 192.168.10.101 10.128.", "node01 192.168.20.101 10.128."} {
+	for _, want := range []string{"master01 192.168.10.101 10.64.", "node01 192.168.20.101 10.64."} {
 		if c.fresh {
 			want = strings.Replace(want, "192.168.", "10.77.", 1)
 		}

@@ -36,7 +36,8 @@ func TestNetworkWithDualStack(t *testing.T) {
 	c.enableIPv6()
 	c.before, c.gatewaysBefore = c.snapshots(), c.gatewaySnapshots()
 	text := strings.NewReplacer(
-		"  name: planet\n", "  name: planet\n  podSupernet: [10.128.0.0/14, \"fd00:128::/48\"]\n  serviceSubnet: [10.96.0.0/16, \"fd00:96::/112\"]\n",
+		"  name: planet\n",
+		"  name: planet\n  podSupernet: [10.64.0.0/14, \"fd00:128::/48\"]\n  serviceSubnet: [10.96.0.0/16, \"fd00:96::/112\"]\n",
 		"[192.168.10.0/24]", `[192.168.10.0/24, "fd00:10::/64"]`, "[192.168.20.0/24]", `[192.168.20.0/24, "fd00:20::/64"]`,
 		"nodeIP: 192.168.10.1,", `nodeIP: [192.168.10.1, "fd00:10::1"],`, "nodeIP: 192.168.20.1,", `nodeIP: [192.168.20.1, "fd00:20::1"],`,
 		"nodeIP: 192.168.10.101,", `nodeIP: [192.168.10.101, "fd00:10::101"],`, "nodeIP: 192.168.20.101,", `nodeIP: [192.168.20.101, "fd00:20::101"],`,

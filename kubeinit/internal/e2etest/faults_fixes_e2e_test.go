@@ -58,7 +58,8 @@ func fixableFaults() []injection {
 		}}}.script("master03", uninstall("containernetworking-plugins")+"\nrm -r /opt/cni", ""),
 		injection{name: "firewall that forwards nothing", batch: "fixes", how: "a forward chain with the policy drop in /etc/nftables.conf of node01, which nftables.service loads", fixed: true, want: []expected{{
 			id: "firewall-forward-drop", hosts: "node01", text: "chain forward of table inet filter drops or rejects by default",
-			fix: "'insert rule inet filter forward ip saddr 10.128.0.0/14 accept' 'insert rule inet filter forward ip daddr 10.128.0.0/14 accept' | tee -a /etc/nftables.conf | nft -f -",
+			fix: "'insert rule inet filter forward ip saddr 10.64.0.0/14 accept' " +
+				"'insert rule inet filter forward ip daddr 10.64.0.0/14 accept' | tee -a /etc/nftables.conf | nft -f -",
 		}}}.script("node01", `cp /etc/nftables.conf /root 2>/dev/null || true
 printf '#!/usr/sbin/nft -f\nflush ruleset\ntable inet filter {\n\tchain forward {\n\t\ttype filter hook forward priority 0; policy drop;\n\t}\n}\n' > /etc/nftables.conf
 systemctl enable nftables; systemctl restart nftables`, "systemctl disable --now nftables; nft delete table inet filter 2>/dev/null || true; mv /root/nftables.conf /etc 2>/dev/null || true"),

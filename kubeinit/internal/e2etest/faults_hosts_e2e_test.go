@@ -70,11 +70,13 @@ mount -t tmpfs tmpfs /sys/module; printf '#!/bin/sh\nexit 1\n' > /usr/local/sbin
 			id: "resolv-empty", hosts: "node01", text: "has no name server in /etc/resolv.conf", fix: "echo nameserver ADDRESS",
 		}}}.script("node01", "cp /etc/resolv.conf /root; echo > /etc/resolv.conf", "mv /root/resolv.conf /etc"),
 		injection{name: "forwarding dropped", batch: "names", how: "a forward chain with the policy drop on node03", want: []expected{{
-			id: "firewall-forward-drop", hosts: "node03", text: "chain c of table inet fault drops or rejects by default", fix: "nft insert rule inet fault c ip saddr 10.128.0.0/14 accept",
+			id: "firewall-forward-drop", hosts: "node03", text: "chain c of table inet fault drops or rejects by default",
+			fix: "nft insert rule inet fault c ip saddr 10.64.0.0/14 accept",
 		}}}.nft("node03", "forward", "policy drop"),
-		injection{name: "route into the pods' range", batch: "copies", how: "a route to 10.130.0.0/16 on node01", want: []expected{{
-			id: "range-overlap", hosts: "node01", text: "podSupernet 10.128.0.0/14 overlaps the route to 10.130.0.0/16 that node01 has", fix: "on node01: ip route show 10.130.0.0/16",
-		}}}.script("node01", "ip route add 10.130.0.0/16 via 192.168.20.1", "ip route del 10.130.0.0/16"),
+		injection{name: "route into the pods' range", batch: "copies", how: "a route to 10.66.0.0/16 on node01", want: []expected{{
+			id: "range-overlap", hosts: "node01", text: "podSupernet 10.64.0.0/14 overlaps the route to 10.66.0.0/16 that node01 has",
+			fix: "on node01: ip route show 10.66.0.0/16",
+		}}}.script("node01", "ip route add 10.66.0.0/16 via 192.168.20.1", "ip route del 10.66.0.0/16"),
 	}
 }
 

@@ -130,7 +130,10 @@ table inet filter {
 		injection{name: "firewall without the rules", how: "on master02 a table of nftables that drops what it does not know, but SSH and answers", want: []expected{
 			closed(2379, "site site10"), closed(2380, "site site10"), closed(6443, "all other hosts"), closed(10250, "site site10"),
 			{id: "probe-filtered", severity: preflight.SeverityWarning, hosts: "master01 master02", text: "from master01 to master02", fix: "ip saddr { 192.168.10.101 } udp dport 7443 accept"}, // the others answer what master02 asks first
-			{id: "firewall-forward-drop", hosts: "master02", text: "chain forward of table inet filter drops or rejects by default", fix: "insert rule inet filter forward ip saddr 10.128.0.0/14 accept"},
+			{
+				id: "firewall-forward-drop", hosts: "master02", text: "chain forward of table inet filter drops or rejects by default",
+				fix: "insert rule inet filter forward ip saddr 10.64.0.0/14 accept",
+			},
 		}}.script("master02", ownRules, "nft delete table inet filter"),
 		injection{name: "firewall with the rules", how: "the same, and the rules that `check --firewall nft` prints"}.by(func(c *cluster) {
 			c.t.Helper()

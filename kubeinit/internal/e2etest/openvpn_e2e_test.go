@@ -32,14 +32,14 @@ func TestNetworkWithAnOpenVPNRouter(t *testing.T) {
 	lines := kubelab.Instructions(c.mustKubeinit("plan"))
 	t.Logf("instructions of the plan:\n%s", lines)
 	for _, want := range []string{
-		"meshd grants add gw-10 10.128.128.0/18\n", "prefixes: [192.168.30.0/24, 10.128.128.0/18]\n",
-		"set protocols static route 10.128.128.0/24 next-hop 192.168.30.101\n", "ip route replace 10.128.128.0/24 via 192.168.30.101\n",
+		"meshd grants add gw-10 10.64.128.0/18\n", "prefixes: [192.168.30.0/24, 10.64.128.0/18]\n",
+		"set protocols static route 10.64.128.0/24 next-hop 192.168.30.101\n", "ip route replace 10.64.128.0/24 via 192.168.30.101\n",
 	} {
 		if !strings.Contains(lines, want) {
 			t.Errorf("no %q", want)
 		}
 	}
-	if code, out := c.kubeinit("check"); code != 3 || !strings.Contains(out, "gw10 may not announce 10.128.128.0/18") {
+	if code, out := c.kubeinit("check"); code != 3 || !strings.Contains(out, "gw10 may not announce 10.64.128.0/18") {
 		t.Errorf("check before anything is typed: exit code %d\n%s", code, out)
 	}
 	c.followInstructions(lines)
@@ -108,7 +108,8 @@ func (c *cluster) assertOpenVPNSiteHealthy() {
 func (c *cluster) assertPodMTU() {
 	c.t.Helper()
 	node := c.world.Host("node03")
-	mtu, err := node.Exec(c.t.Context(), "sh", "-c", "jq '.plugins[0].mtu' /etc/cni/net.d/10-planetmesh.conflist; ip route show 10.128.0.0/14 | grep -o 'mtu [0-9]*'")
+	mtu, err := node.Exec(c.t.Context(), "sh", "-c",
+		"jq '.plugins[0].mtu' /etc/cni/net.d/10-planetmesh.conflist; ip route show 10.64.0.0/14 | grep -o 'mtu [0-9]*'")
 	if err != nil {
 		c.t.Fatal(err)
 	}
@@ -131,7 +132,7 @@ func (c *cluster) assertMissingRoutesAreReported() {
 	if code, out := c.kubeinit("status"); code != 0 || kubelab.Instructions(out) != "" {
 		c.t.Errorf("status: exit code %d\n%s", code, out)
 	}
-	for _, lost := range []string{"10.128.128.0/24", "10.128.0.0/14"} {
+	for _, lost := range []string{"10.64.128.0/24", "10.64.0.0/14"} {
 		router := c.world.Host(kubelab.OpenVPNRouter)
 		if _, err := router.Exec(c.t.Context(), "ip", "route", "del", lost); err != nil {
 			c.t.Fatal(err)

@@ -6,6 +6,7 @@ import (
 	"crypto/sha256"
 	"fmt"
 	"io"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"slices"
@@ -50,7 +51,10 @@ func read(t *testing.T, path ...string) []byte {
 func parse(t *testing.T, path ...string) *inventory.Inventory {
 	t.Helper()
 	t.Setenv("HOME", "/home/operator")
-	return must(inventory.Parse("/srv/cluster.yaml", read(t, path...)))(t)
+	inv := must(inventory.Parse("/srv/cluster.yaml", read(t, path...)))(t)
+	// A command asks the control planes for an omitted pod range. All stored clusters have this one.
+	check(t, inv.KeepPodSupernet("/srv/cluster.yaml", netip.MustParsePrefix("10.128.0.0/14")))
+	return inv
 }
 
 // decide returns the decisions for hosts that are 10 ms apart. earlier is nil for a new cluster.

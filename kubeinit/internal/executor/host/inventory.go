@@ -102,7 +102,7 @@ func (f *sshBuilder) getOrCreate(name string, s inventory.SSH, address string, d
 	c := Config{
 		Name: name, Address: address, Port: s.Port, User: s.User, Sudo: s.Sudo,
 		Key: s.Key, KnownHosts: s.KnownHosts, Home: f.user.Home, AgentSocket: f.user.AgentSocket,
-		Builtin: f.user.Builtin, Prompter: f.user.Prompter, NoProxy: ClusterAddresses(f.inv),
+		Builtin: f.user.Builtin, Prompter: f.user.Prompter, NoProxy: func() []string { return ClusterAddresses(f.inv) },
 	}
 	// s has a default for a port or a user that the operator has omitted. Clear that default, so that ssh_config can
 	// supply the value.

@@ -158,7 +158,7 @@ hosts: [{name: m1, site: a, nodeIP: 192.168.10.1, roles: [control-plane]}]`))
 	if err != nil {
 		t.Fatal(err)
 	}
-	c.NoProxy = ClusterAddresses(inv)
+	c.NoProxy = func() []string { return ClusterAddresses(inv) }
 	for _, h := range []Host{open(t, c), mustStartAgent(t, open(t, c))} {
 		out, err := h.Run(t.Context(), Command{Args: []string{"printenv", "https_proxy", "NO_PROXY", "no_proxy"}})
 		env := strings.Fields(out.Stdout)

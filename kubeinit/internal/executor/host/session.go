@@ -126,7 +126,11 @@ func newExecution(h *SSH, conn *connection, c Command) *execution {
 // run starts the command in session, and waits for its end. If ctx ends first, run calls onCancel with the session and
 // a channel that is closed when the session ends.
 func (r *execution) run(ctx context.Context, session *ssh.Session, onCancel func(*ssh.Session, <-chan struct{})) (Output, error) {
-	line, err := r.command.shellLine(r.mark, r.host.sudoArgs(r.conn, string(r.prompts.prompt)), r.host.config.NoProxy)
+	var noProxy []string
+	if addresses := r.host.config.NoProxy; addresses != nil {
+		noProxy = addresses()
+	}
+	line, err := r.command.shellLine(r.mark, r.host.sudoArgs(r.conn, string(r.prompts.prompt)), noProxy)
 	if err != nil {
 		return Output{}, r.host.errorf("%w", err)
 	}

@@ -48,8 +48,9 @@ type Config struct {
 	Builtin bool
 	// Prompter asks for passwords and second factors; nil: there is no user to ask.
 	Prompter *Prompter
-	// NoProxy is added to no_proxy on hosts whose logins have an HTTP proxy.
-	NoProxy []string
+	// NoProxy returns what is added to no_proxy on hosts whose logins have an HTTP proxy. It may be nil. It is called for each
+	// command, because the pod range of an existing cluster may be known only after the login.
+	NoProxy func() []string
 }
 
 const (

@@ -66,7 +66,7 @@ type Draft struct {
 // another list, so the three choices are independent. The default networks of Google Cloud fill 10.128.0.0/9.
 var (
 	nodeRanges    = prefixes("10.77.0.0/24", "10.78.0.0/24", "172.27.77.0/24", "192.168.77.0/24")
-	podRanges     = prefixes("10.64.0.0/14", "172.20.0.0/14", "10.128.0.0/14")
+	podRanges     = append([]netip.Prefix{inventory.DefaultPodSupernet()}, prefixes("172.20.0.0/14", "10.128.0.0/14")...)
 	serviceRanges = append([]netip.Prefix{inventory.DefaultServiceSubnet()}, prefixes("10.97.0.0/16", "172.26.0.0/16")...)
 )
 

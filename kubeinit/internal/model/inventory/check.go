@@ -23,17 +23,23 @@ type checker struct {
 // Validate fills in the defaults and checks the relations between the values, as Parse does. It is meant for an
 // inventory that was built or changed in code. The error is a Faults whose file is "inventory". Validate replaces Warnings.
 func (i *Inventory) Validate() error {
-	r := &yamldoc.Report{File: "inventory"}
+	r := i.newReport("inventory")
+	fillDefaults(i)
+	check(i, r)
+	i.Warnings = r.Warnings()
+	return r.Err()
+}
+
+// newReport returns an empty report that knows the lines of the sites and hosts.
+func (i *Inventory) newReport(file string) *yamldoc.Report {
+	r := &yamldoc.Report{File: file}
 	for n, s := range i.Sites {
 		r.Place(fmt.Sprintf("sites[%d]", n), s.Line)
 	}
 	for n, h := range i.Hosts {
 		r.Place(fmt.Sprintf("hosts[%d]", n), h.Line)
 	}
-	fillDefaults(i)
-	check(i, r)
-	i.Warnings = r.Warnings()
-	return r.Err()
+	return r
 }
 
 // check runs all checks that involve more than one value. The order matters, because a check skips the fields in

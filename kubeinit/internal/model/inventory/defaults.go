@@ -21,11 +21,6 @@ const (
 	DefaultTunnel    = "vtun0" // the first OpenVPN interface of VyOS
 )
 
-// DefaultPodSupernet has room for 16 sites of 64 nodes each. It is no wider than a /14, because pods cannot reach a
-// LAN that the supernet covers. It avoids the common ranges 10.0.0.0/16, 10.96.0.0/12 (kubeadm's services),
-// 10.244.0.0/16 (flannel) and 10.42.0.0/15 (k3s).
-func DefaultPodSupernet() netip.Prefix { return netip.MustParsePrefix("10.128.0.0/14") }
-
 // DefaultServiceSubnet is a part of kubeadm's default range, and has room for 65 thousand services.
 func DefaultServiceSubnet() netip.Prefix { return netip.MustParsePrefix("10.96.0.0/16") }
 
@@ -39,9 +34,6 @@ func fillDefaults(inv *Inventory) {
 	c.Containerd.Mode = cmp.Or(c.Containerd.Mode, ContainerdManaged)
 	c.CNI.Mode = cmp.Or(c.CNI.Mode, CNIRoutes)
 	c.KubeProxy.Mode = cmp.Or(c.KubeProxy.Mode, KubeProxyNFTables)
-	if !c.PodSupernet.IsValid() {
-		c.PodSupernet = DefaultPodSupernet()
-	}
 	if !c.ServiceSubnet.IsValid() {
 		c.ServiceSubnet = DefaultServiceSubnet()
 	}
@@ -54,6 +46,7 @@ func fillDefaults(inv *Inventory) {
 		}
 	}
 	inv.fillMembers()
+	inv.fillPodSupernet()
 	for n := range inv.Hosts {
 		h := &inv.Hosts[n]
 		if h.SSH.Address == "" && h.NodeIP.IsValid() {

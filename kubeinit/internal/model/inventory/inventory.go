@@ -55,6 +55,8 @@ type Cluster struct {
 	// /24 in IPv4 and a /64 in IPv6.
 	PodSupernet   netip.Prefix
 	ServiceSubnet netip.Prefix
+	// PodSupernetOmitted says that PodSupernet is a default, which holds only for a new cluster; see Inventory.KeepPodSupernet.
+	PodSupernetOmitted bool `json:"-"`
 	// SecondPods and SecondServices are PodSupernet and ServiceSubnet in the second address family of a dual-stack
 	// cluster; see Inventory.Second.
 	SecondPods     netip.Prefix `json:",omitzero"`

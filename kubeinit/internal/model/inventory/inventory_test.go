@@ -125,6 +125,7 @@ func TestNothingWrittenMeansDefaults(t *testing.T) {
 		Name: "lab", Version: "1.37", Endpoint: EndpointProxy, PodSupernet: DefaultPodSupernet(), ServiceSubnet: DefaultServiceSubnet(),
 		DNSDomain: "cluster.local", Source: SourcePreinstalled, Containerd: Containerd{Mode: "managed"}, CNI: CNI{Mode: "routes"}, KubeProxy: KubeProxy{Mode: "nftables"},
 	}
+	want.PodSupernetOmitted = true
 	if diff := cmp.Diff(want, inv.Cluster, equal); diff != "" {
 		t.Errorf("cluster (-want +got):\n%s", diff)
 	}
@@ -224,8 +225,14 @@ func TestFaultsAreNamedWithLineFieldAndFix(t *testing.T) {
 		{"negative election", cluster("etcd: {election: -1s}"), `f:3: cluster.etcd.election: "-1s"; want a duration with its unit, such as 1200ms`},
 
 		{"services in the LAN", cluster("serviceSubnet: 192.168.0.0/16"), "f:6: sites[0].prefixes[0]: 192.168.10.0/24 overlaps 192.168.0.0/16, serviceSubnet in line 3; want prefixes that share no address"},
-		{"services in the pods", cluster("serviceSubnet: 10.130.0.0/16"), "f:3: cluster.serviceSubnet: 10.130.0.0/16 overlaps 10.128.0.0/14, podSupernet, the default; want prefixes that share no address"},
-		{"LAN in the default pods", variant(t, "[192.168.10.0/24]", "[192.168.10.0/24, 10.129.3.0/24]"), "f:5: sites[0].prefixes[1]: 10.129.3.0/24 overlaps 10.128.0.0/14, podSupernet, the default; want prefixes that share no address"},
+		{
+			"services in the pods", cluster("serviceSubnet: 10.130.0.0/16\n  podSupernet: 10.128.0.0/14"),
+			"f:3: cluster.serviceSubnet: 10.130.0.0/16 overlaps 10.128.0.0/14, podSupernet in line 4; want prefixes that share no address",
+		},
+		{
+			"LAN in the default pods", variant(t, "[192.168.10.0/24]", "[192.168.10.0/24, 10.65.3.0/24, 10.129.3.0/24]"),
+			"f:5: sites[0].prefixes[1]: 10.65.3.0/24 overlaps 10.64.0.0/14, podSupernet, the default; want prefixes that share no address",
+		},
 		{"LANs of two sites", site("name: b, prefixes: [192.168.0.0/16], mesh: none") + "", "f:4: sites[0]: site a has no gateways, and its mesh is meshd; want \"gateways:\" with a host of role gateway, or mesh: node, openvpn or none\nf:6: sites[1].prefixes[0]: 192.168.0.0/16 overlaps 192.168.10.0/24, a LAN of site a in line 5; want prefixes that share no address"},
 		{"families", cluster("podSupernet: 'fd00::/48'"), "f:3: cluster.podSupernet: 10.96.0.0/16 is IPv4 and podSupernet fd00::/48 is IPv6; want both of one family"},
 		{"wide LAN", variant(t, "192.168.10.0/24", "0.0.0.0/0"), "f:5: sites[0].prefixes[0]: 0.0.0.0/0 is too wide; want a prefix, such as 192.168.10.0/24 or 2001:db8:10::/64"},
@@ -233,7 +240,11 @@ func TestFaultsAreNamedWithLineFieldAndFix(t *testing.T) {
 		{"service prefix", cluster("serviceSubnet: 172.16.0.0/25"), "f:3: cluster.serviceSubnet: 172.16.0.0/25 is not a prefix that the API server accepts; want a length from /12 to /24"},
 		{"pod prefix", cluster("podSupernet: 172.16.0.0/25"), "f:3: cluster.podSupernet: 172.16.0.0/25 is smaller than the range of one node; want /20 or shorter"},
 		{"no LAN", variant(t, "[192.168.10.0/24]", "[]"), "f:5: sites[0].prefixes: empty; want at least one prefix"},
-		{"block outside", variant(t, "/24]\n", "/24]\n  podBlock: 10.200.0.0/20\n"), "f:6: sites[0].podBlock: 10.200.0.0/20 is not inside podSupernet 10.128.0.0/14; want a block inside it, or none: kubeinit then chooses one"},
+		{
+			"block outside", variant(t, "/24]\n", "/24]\n  podBlock: 10.200.0.0/20\n"),
+			"f:6: sites[0].podBlock: 10.200.0.0/20 is not inside podSupernet 10.64.0.0/14; " +
+				"want a block inside it, or none: kubeinit then chooses one",
+		},
 		{"block too small", variant(t, "/24]\n", "/24]\n  podBlock: 10.128.0.0/24\n") + "- {name: n1, site: a, nodeIP: 192.168.10.5, roles: [worker]}\n- {name: n2, site: a, nodeIP: 192.168.10.6, roles: [worker]}\n", "f:6: sites[0].podBlock: 10.128.0.0/24 holds 1 ranges of /24, and site a has 3 nodes; want /22 or shorter"},
 		{"blocks overlap", variant(t, "hosts:", "  podBlock: 10.128.0.0/18\n  mesh: none\n- {name: b, prefixes: [10.1.0.0/16], podBlock: 10.128.32.0/20, mesh: none}\nhosts:"), "f:8: sites[1].podBlock: 10.128.32.0/20 overlaps 10.128.0.0/18, podBlock of site a in line 6; want prefixes that share no address"},
 
@@ -254,7 +265,10 @@ func TestFaultsAreNamedWithLineFieldAndFix(t *testing.T) {
 		{"nodeIP as a prefix", variant(t, "192.168.10.101", "192.168.10.101/24"), "f:9: hosts[0].nodeIP: 192.168.10.101/24 is a prefix; want 192.168.10.101"},
 		{"nodeIP of the host itself", variant(t, "192.168.10.101", "127.0.0.1"), "f:9: hosts[0].nodeIP: 127.0.0.1 is not the address of one host; want " + wantAddress},
 		{"nodeIP on the link", variant(t, "192.168.10.101", "fe80::1"), "f:9: hosts[0].nodeIP: fe80::1 is not reachable from another LAN; want " + wantAddress},
-		{"nodeIP of another family", strings.Replace(variant(t, "192.168.10.101", "2001:db8::1"), "192.168.10.0/24", "'2001:db8::/64'", 1), "f:9: hosts[0].nodeIP: 2001:db8::1 is IPv6, and podSupernet 10.128.0.0/14 is IPv4; want both of one family"},
+		{
+			"nodeIP of another family", strings.Replace(variant(t, "192.168.10.101", "2001:db8::1"), "192.168.10.0/24", "'2001:db8::/64'", 1),
+			"f:9: hosts[0].nodeIP: 2001:db8::1 is IPv6, and podSupernet 10.64.0.0/14 is IPv4; want both of one family",
+		},
 		{"services in pods, both default and not", cluster("podSupernet: 10.96.0.0/12"), "f:3: cluster.podSupernet: 10.96.0.0/12 overlaps 10.96.0.0/16, serviceSubnet, the default; want prefixes that share no address"},
 		{"role", host(", roles: [master]"), `f:11: hosts[1].roles[0]: "master"; want control-plane`},
 		{"role twice", host(", roles: [worker, worker]"), "f:11: hosts[1].roles[1]: worker is already in line 11; want each role once"},
@@ -455,5 +469,23 @@ func TestOnlyPrivateNamesLimitTheAPI(t *testing.T) {
 		if got := parseWith(t, "externalNames: "+names).Cluster.PrivateAPIAddresses(); len(got) != want {
 			t.Errorf("%s: %v", names, got)
 		}
+	}
+}
+
+func TestOmittedPodSupernetFitsTheFileAndYieldsToTheCluster(t *testing.T) {
+	withLAN := func(lan string) string { return variant(t, "[192.168.10.0/24]", "[192.168.10.0/24, "+lan+"]") }
+	for text, want := range map[string]string{
+		small:                    "10.64.0.0/14",
+		withLAN("10.128.0.0/20"): "10.64.0.0/14",
+		withLAN("10.65.0.0/24"):  "10.128.0.0/14",
+		variant(t, "/24]\n", "/24]\n  podBlock: 10.128.0.0/20\n"): "10.128.0.0/14",
+	} {
+		if got := mustParse(t, text).Cluster.PodSupernet.String(); got != want {
+			t.Errorf("got %s, want %s for\n%s", got, want, text)
+		}
+	}
+	inv := mustParse(t, withLAN("10.128.0.0/20"))
+	if err := inv.KeepPodSupernet("f", formerPodSupernet); err == nil || !strings.Contains(err.Error(), "f:4: sites[0].prefixes[1]: ") {
+		t.Errorf("a LAN in the pods of an existing cluster: %v", err)
 	}
 }

@@ -9,7 +9,7 @@ import (
 )
 
 // single has a site with a gateway, and machines at two clouds.
-const single = `cluster: {name: lab}
+const single = `cluster: {name: lab, podSupernet: 10.128.0.0/14}
 sites:
 - {name: office, prefixes: [192.168.10.0/24], gateways: [g]}
 - {name: fra, mesh: node}
@@ -60,7 +60,10 @@ func TestMembersThatCannotBe(t *testing.T) {
 			`f:9: hosts[2].ssh.address: a gets 10.77.0.1 from the mesh, but must be reachable before it joins; want "ssh: {address: ADDRESS}" with an address that it already has; nodeIP can be any unused address`,
 		},
 		{"address of a LAN", "10.77.0.1,", "192.168.10.7,", "f:3: sites[0].prefixes[0]: 192.168.10.0/24 overlaps 192.168.10.7/32, the address of a in line 9; want prefixes that share no address"},
-		{"address among pods", "10.77.0.1,", "10.129.0.1,", "f:9: hosts[2].nodeIP: 10.129.0.1/32 overlaps 10.128.0.0/14, podSupernet, the default; want prefixes that share no address"},
+		{
+			"address among pods", "10.77.0.1,", "10.129.0.1,",
+			"f:9: hosts[2].nodeIP: 10.129.0.1/32 overlaps 10.128.0.0/14, podSupernet in line 1; want prefixes that share no address",
+		},
 		{"address twice", "10.77.0.2,", "10.77.0.1,", "f:10: hosts[3].nodeIP: 10.77.0.1/32 overlaps 10.77.0.1/32, the address of a in line 9; want prefixes that share no address"},
 		{"another site without prefixes", "prefixes: [192.168.10.0/24], ", "", "f:3: sites[0]: has no prefixes; want the prefixes of its LANs, such as [192.168.10.0/24]"},
 		{"mistyped", "name: fra, mesh: node", "name: fra, mesh: nodes", `f:4: sites[1].mesh: "nodes"; want node`},

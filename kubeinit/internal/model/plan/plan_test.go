@@ -42,7 +42,7 @@ func reference(t testing.TB) *inventory.Inventory {
 // three has a control plane and a worker in each of three sites.
 func three(t testing.TB, more ...string) *inventory.Inventory {
 	t.Helper()
-	text := `cluster: {name: lab}
+	text := `cluster: {name: lab, podSupernet: 10.128.0.0/14}
 sites:
 - {name: a, prefixes: [192.168.10.0/24], mesh: none}
 - {name: b, prefixes: [192.168.20.0/24], mesh: none}
@@ -188,7 +188,7 @@ func TestEarlierDecisionsStayWhenTheInventoryGrows(t *testing.T) {
 		t.Fatal(err)
 	}
 	// A new worker stands first in the file, and a new site among the others.
-	text := `cluster: {name: lab}
+	text := `cluster: {name: lab, podSupernet: 10.128.0.0/14}
 sites:
 - {name: z, prefixes: [192.168.40.0/24], mesh: none}
 - {name: a, prefixes: [192.168.10.0/24], mesh: none}
@@ -262,7 +262,7 @@ warn: pods send packets of 1420 bytes, and only 1400 get from m1 to m2: larger p
 }
 
 func TestSlowNewControlPlaneIsRefused(t *testing.T) {
-	inv := mustParse(t, `cluster: {name: lab}
+	inv := mustParse(t, `cluster: {name: lab, podSupernet: 10.128.0.0/14}
 sites: [{name: a, prefixes: [192.168.10.0/24], mesh: none}, {name: b, prefixes: [192.168.20.0/24], mesh: none}, {name: c, prefixes: [192.168.30.0/24], mesh: none}]
 hosts: [{name: m1, site: a, nodeIP: 192.168.10.101, roles: [control-plane]}]
 `)

@@ -16,7 +16,9 @@ import (
 //
 // Check opens no session, because it must work with broken hosts. A host that is unreachable or cannot get an agent
 // becomes a finding, and the other hosts are still checked. Check removes the agents that it has uploaded.
-func Check(ctx context.Context, c Console, inv *inventory.Inventory, show func(*preflight.Report, []preflight.Finding) error) (err error) {
+func Check(
+	ctx context.Context, c Console, file string, inv *inventory.Inventory, show func(*preflight.Report, []preflight.Finding) error,
+) (err error) {
 	warnOfInventory(inv, c.Warn)
 	hosts, closeAll, err := c.Connect(inv)
 	if err != nil {
@@ -33,6 +35,9 @@ func Check(ctx context.Context, c Console, inv *inventory.Inventory, show func(*
 	eachHost(inv, len(inv.Hosts), func(h *inventory.Host) error { return preflight.Reach(ctx, hosts[h.Name]) }, o.Unreachable)
 	for name := range o.Unreachable {
 		delete(hosts, name)
+	}
+	if err := adoptPodSupernet(ctx, file, inv, controlPlanes(inv, hosts), c.Warn); err != nil {
+		return err
 	}
 	agents, missing := w.findAgents(ctx, inv, hosts)
 	o.Agent, o.NoAgent = agents.probeCommand, map[string]error{}

@@ -335,7 +335,9 @@ func TestResetBeforeARestoreKeepsLentNodes(t *testing.T) {
 		on := newSite(t, "1.36")
 		on.installed("m1")
 		d := on.decide()
-		d.Lent = map[string]plan.LentNode{"lab7": {Site: "a", Address: netip.MustParseAddr("10.128.9.1"), Pods: netip.MustParsePrefix("10.128.9.0/24")}}
+		d.Lent = map[string]plan.LentNode{
+			"lab7": {Site: "a", Address: netip.MustParseAddr("10.64.9.1"), Pods: netip.MustParsePrefix("10.64.9.0/24")},
+		}
 		text, err := d.Encode()
 		if err != nil {
 			t.Fatal(err)

@@ -15,7 +15,7 @@ import (
 )
 
 // attached is a cluster with a site behind an OpenVPN router.
-const attached = `cluster: {name: lab, version: "1.34"}
+const attached = `cluster: {name: lab, podSupernet: 10.128.0.0/14, version: "1.34"}
 sites:
 - {name: a, prefixes: [192.168.10.0/24], gateways: [gw]}
 - {name: b, prefixes: [192.168.20.0/24], mesh: openvpn, via: gw, router: {address: 192.168.20.1}}

@@ -30,8 +30,10 @@ func (r *Restore) FromBackup(ctx context.Context, c Console, identity string) er
 		if err := errors.Join(r.checkDead(inv), r.Selection.check(inv)); err != nil {
 			return err
 		}
-		from, err = openBackup(c.Env, r.From, identity, inv)
-		return err
+		if from, err = openBackup(c.Env, r.From, identity, inv); err != nil {
+			return err
+		}
+		return keepPodSupernet(r.File, inv, from.Decisions.PodSupernet)
 	}
 	o.selectHosts = r.selectHosts
 	return o.withSession(ctx, c, func(ctx context.Context, s *session) error {

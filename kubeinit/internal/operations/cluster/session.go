@@ -119,6 +119,11 @@ func (o sessionConfig) withSession(ctx context.Context, c Console, work func(con
 	if err != nil {
 		return err
 	}
+	if needsAllHosts { // the other operations do not use the pod range
+		if err := adoptPodSupernet(ctx, s.file, s.inv, controlPlanes(s.inv, s.hosts), s.warn); err != nil {
+			return err
+		}
+	}
 	if o.locked {
 		var release func() error
 		if ctx, release, err = s.lock(ctx, o.breakLock); err != nil {

@@ -10,7 +10,7 @@ cluster:
   endpoint: haproxy        # HAProxy on the load-balancer host; default: proxy, a small proxy on every host
   externalNames:           # further names and addresses in the certificate of the API servers
     - api.planet.example.org
-  podSupernet: 10.128.0.0/14  # default; a block per site, and of it a /24 per node; [10.128.0.0/14, "fd00:128::/48"]: both families
+  podSupernet: 10.128.0.0/14  # a block per site, and of it a /24 per node; [10.128.0.0/14, "fd00:128::/48"]: both families
   serviceSubnet: 10.96.0.0/16 # default; two values, as podSupernet and each nodeIP, for both families
   dnsDomain: cluster.local # default
   source: preinstalled     # default; bundle (with "bundle: FILE") or apt
