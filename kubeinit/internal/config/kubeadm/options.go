@@ -95,26 +95,6 @@ func (c Cluster) componentFlags(comp Component) []Flag {
 
 const encryptionFlag = "encryption-provider-config"
 
-// AnonymousFile is where each control plane must have AnonymousConfig for Cluster.LimitAnonymous.
-const AnonymousFile = OptionDir + "/anonymous.yaml"
-
-// AnonymousConfig admits clients without credentials only to the endpoints that probes and load balancers need.
-const AnonymousConfig = header + `apiVersion: apiserver.config.k8s.io/v1
-kind: AuthenticationConfiguration
-anonymous:
-  enabled: true
-  conditions: [{path: /healthz}, {path: /livez}, {path: /readyz}]
-`
-
-var anonymousFlag = Flag{"authentication-config", AnonymousFile}
-
-// configuresAuthentication reports whether the administrator has set a flag beside which an API server refuses anonymousFlag.
-func configuresAuthentication(flags []Flag) bool {
-	return slices.ContainsFunc(flags, func(f Flag) bool {
-		return f.Name == anonymousFlag.Name || f.Name == "anonymous-auth" || strings.HasPrefix(f.Name, "oidc-")
-	})
-}
-
 // managesFlag reports whether kubeinit manages a flag of a component. kubeinit manages a flag only if the corresponding
 // field of c is set. Any other flag keeps the value that it has in the running cluster.
 func (c Cluster) managesFlag(comp Component, name string) bool {

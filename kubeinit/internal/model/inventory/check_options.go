@@ -70,6 +70,10 @@ func (p *parser) checkAPIServerOptions(o Options, field string) {
 			return
 		}
 	}
+	if o["oidc-signing-algs"] != nil {
+		p.Warn(yamldoc.Join(field, "oidc-signing-algs"), "has no effect: a token may have any asymmetric signature by a key of the issuer",
+			"no oidc-signing-algs")
+	}
 	if plugins, ok := o["enable-admission-plugins"].(string); ok && !slices.Contains(strings.Split(plugins, ","), "NodeRestriction") {
 		p.Fault(yamldoc.Join(field, "enable-admission-plugins"), "NodeRestriction is missing, so that each node may change all others",
 			"NodeRestriction,"+plugins)

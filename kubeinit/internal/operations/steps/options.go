@@ -31,8 +31,7 @@ const maxOptionFile = 1 << 20
 // file therefore contains a hash of its content: new content changes a flag, which restarts the API server.
 func (b *Builder) options() {
 	settings := b.in.Inventory.Cluster
-	files := map[string]string{}    // the path on the hosts, by flag
-	contents := map[string][]byte{} // by that path
+	texts := map[string][]byte{} // the content of the files, by flag
 	for _, name := range slices.Sorted(maps.Keys(settings.APIServer)) {
 		from, isText := settings.APIServer[name].(string)
 		if !isText || !inventory.APIServerFile(name) {
@@ -43,10 +42,19 @@ func (b *Builder) options() {
 			b.fail(cli.Hint(fmt.Errorf("cluster.apiServer.%s: %s: %w", name, from, err), "name an existing file; a relative path starts at the inventory's directory"))
 			continue
 		}
+		texts[name] = text
+	}
+	options, err := kubeadm.WithAnonymousLimit(settings.APIServer, texts)
+	if err != nil {
+		b.fail(fmt.Errorf("cluster.apiServer.authentication-config: %s: %w", settings.APIServer["authentication-config"], err))
+	}
+	files := map[string]string{}    // the path on the hosts, by flag
+	contents := map[string][]byte{} // by that path
+	for name, text := range texts {
 		files[name] = fmt.Sprintf("%s/%s-%.8x", kubeadm.OptionDir, name, sha256.Sum256(text))
 		contents[files[name]] = text
 	}
-	b.cluster.APIServer = kubeadm.Flags(settings.APIServer, files)
+	b.cluster.APIServer = kubeadm.Flags(options, files)
 	b.cluster.LimitAnonymous = true
 	b.cluster.Kubelet = settings.Kubelet
 	b.encryption()
