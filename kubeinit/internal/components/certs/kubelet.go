@@ -20,11 +20,12 @@ import (
 )
 
 // A kubelet presents its serving certificate to the API server, which connects to the kubelet for logs and exec. This file
-// replaces the kubelet's self-signed certificate by a certificate from the cluster's CA, for the same key.
+// replaces the kubelet's self-signed certificate by a certificate from the cluster's CA.
 
 // A kubelet generates a key and a self-signed kubeletCertificate unless they exist (InitializeTLS
 // in cmd/kubelet/app/server.go), and reloads the files when they change (feature
-// ReloadKubeletServerCertificateFile, on since 1.31).
+// ReloadKubeletServerCertificateFile, on since 1.31). Before 1.36, a client that sends no server name gets the old
+// certificate until the kubelet restarts (kubernetes#133654).
 const (
 	kubeletCertificate = "/var/lib/kubelet/pki/kubelet.crt"
 	kubeletKey         = "/var/lib/kubelet/pki/kubelet.key"
@@ -44,7 +45,7 @@ const (
 )
 
 // Kubelet is the action that gives a kubelet a serving certificate from the cluster's CA, for the
-// name and addresses in the inventory. The private key stays on the node.
+// name and addresses in the inventory.
 //
 // The kubelet's own option serverTLSBootstrap is not used. That option needs a CSR approver that runs for ever, or else logs
 // and exec stop working when a certificate expires. Timers renew the certificate instead; see exchangeServing.
@@ -88,16 +89,26 @@ func (k Kubelet) Observe(ctx context.Context, h host.Host) ([]phase.Change, erro
 	if err != nil {
 		return nil, err
 	}
-	signedByCluster := cert.CheckSignatureFrom(ca) == nil
-	isMissing := func(a net.IP) bool { return cert.VerifyHostname(a.String()) != nil }
-	servesOnly := isServing(cert, ca, k.Node.Name) && !slices.Contains(cert.ExtKeyUsage, x509.ExtKeyUsageClientAuth)
-	if signedByCluster && (servingDue(cert, ca) || servesOnly || slices.ContainsFunc(k.addresses(), isMissing)) {
+	if cert.CheckSignatureFrom(ca) != nil {
+		return nil, nil // an administrator's CA has signed it
+	}
+	lacksAddress := slices.ContainsFunc(k.addresses(), func(a net.IP) bool { return cert.VerifyHostname(a.String()) != nil })
+	lacksClientRights := isServing(cert, ca, k.Node.Name) && !isClient(cert)
+	if servingDue(cert, ca) || lacksAddress || lacksClientRights {
 		return change, nil
 	}
 	return nil, nil
 }
 
-// Apply signs the kubelet's public key. The CA's key is held in memory only.
+func isClient(cert *x509.Certificate) bool {
+	return slices.Contains(cert.ExtKeyUsage, x509.ExtKeyUsageClientAuth)
+}
+
+// Apply signs a certificate for the kubelet. The CA's key is held in memory only.
+//
+// The certificate admits its holder to the API as this node, so it is never for a key that had only to serve. Others may have
+// such a key: from an invitation, from the image of a machine, or because an administrator has shared it. The kubelet gets a
+// new key instead, and keeps that key in later renewals.
 func (k Kubelet) Apply(ctx context.Context, h host.Host, _ func(string)) error {
 	old, err := readCertificate(ctx, h, kubeletCertificate)
 	if err != nil {
@@ -107,11 +118,23 @@ func (k Kubelet) Apply(ctx context.Context, h host.Host, _ func(string)) error {
 	if err != nil {
 		return err
 	}
-	text, err := sign(ca, k.template(ca.Leaf), old.PublicKey)
+	keyAdmitsAlready := isServing(old, ca.Leaf, k.Node.Name) && isClient(old)
+	if keyAdmitsAlready {
+		text, err := sign(ca, k.template(ca.Leaf), old.PublicKey)
+		if err != nil {
+			return err
+		}
+		return h.WriteFile(ctx, kubeletCertificate, text, 0o644)
+	}
+	pair, err := newPair(ca, k.template(ca.Leaf))
 	if err != nil {
 		return err
 	}
-	return h.WriteFile(ctx, kubeletCertificate, text, 0o644)
+	// The certificate comes last, so that Observe notices an interruption. A running kubelet keeps its pair until both files match.
+	if err := h.WriteFile(ctx, kubeletKey, pair.Key, 0o600); err != nil {
+		return err
+	}
+	return h.WriteFile(ctx, kubeletCertificate, pair.Certificate, 0o644)
 }
 
 // template returns the template of the kubelet's serving certificate, which does not outlast the CA.

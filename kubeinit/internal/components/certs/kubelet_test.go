@@ -1,20 +1,23 @@
 package certs
 
 import (
+	"bytes"
 	"crypto/ecdsa"
 	"crypto/elliptic"
 	"crypto/rand"
+	"crypto/tls"
 	"crypto/x509"
 	"crypto/x509/pkix"
 	"encoding/pem"
 	"errors"
-	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube/kubetest"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/config/kubeadm"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
 )
 
 // selfSign returns a CA for ten years and its key, in PEM.
@@ -61,6 +64,7 @@ func TestKubeletCertificateIsSignedAndRenewed(t *testing.T) {
 		put(kubeletCertificate, own)
 		roots := x509.NewCertPool()
 		roots.AppendCertsFromPEM(ca)
+		var firstKey []byte
 		for range 9 {
 			first, second := renewed(), renewed()
 			cert, err := readCertificate(t.Context(), h, kubeletCertificate)
@@ -75,15 +79,30 @@ func TestKubeletCertificateIsSignedAndRenewed(t *testing.T) {
 			if _, err := cert.Verify(asClient); err != nil {
 				t.Fatalf("after a pause of a year, the node cannot ask for a client certificate: %v", err)
 			}
-			if old, _ := parseCertificate(own); !old.PublicKey.(*ecdsa.PublicKey).Equal(cert.PublicKey) {
-				t.Fatal("it is not for the kubelet's key")
+			if pair := readPair(t, h); firstKey == nil {
+				firstKey = pair.RawSubjectPublicKeyInfo
+			} else if !bytes.Equal(firstKey, pair.RawSubjectPublicKeyInfo) {
+				t.Fatal("a renewal has replaced the key")
 			}
 		}
 	})
 }
 
-// An invitation's serving certificate stays without client rights. apply adds them on the hosts of the inventory.
-func TestOnlyHostsOfTheInventoryGetClientRightsForTheirServingCertificate(t *testing.T) {
+// readPair returns the kubelet's serving certificate, which must match its key.
+func readPair(t *testing.T, h host.Host) *x509.Certificate {
+	t.Helper()
+	cert, errCert := h.ReadFile(t.Context(), kubeletCertificate)
+	key, errKey := h.ReadFile(t.Context(), kubeletKey)
+	info, errStat := h.Stat(t.Context(), kubeletKey)
+	pair, err := tls.X509KeyPair(cert, key)
+	if err := errors.Join(errCert, errKey, errStat, err); err != nil || info.Mode.Perm() != 0o600 {
+		t.Fatalf("the kubelet's key has the mode %v: %v", info.Mode, err)
+	}
+	return pair.Leaf
+}
+
+// Others may have the key of an invitation, of an earlier release or of a machine's image.
+func TestKeyThatHadOnlyToServeNeverGetsClientRights(t *testing.T) {
 	h := kubetest.NewPlane(t, "master01")
 	inv, hosts, _ := kubetest.Planes(h)
 	ca, key := selfSign(t, "kubernetes")
@@ -91,21 +110,27 @@ func TestOnlyHostsOfTheInventoryGetClientRightsForTheirServingCertificate(t *tes
 		t.Fatal(err)
 	}
 	_, invited, err := NodePairs(t.Context(), kube.NewClient(inv, hosts, ""), &inv.Hosts[0], time.Now().Add(time.Hour))
-	if err := errors.Join(err, h.WriteFile(t.Context(), kubeletCertificate, invited.Certificate, 0o644)); err != nil {
+	if err != nil {
 		t.Fatal(err)
 	}
-	isClient := func() bool {
-		cert, err := readCertificate(t.Context(), h, kubeletCertificate)
-		if err != nil {
+	var image kubeadm.KeyPair
+	image.Certificate, image.Key = selfSign(t, "master01-ca@1700000000")
+	for name, pair := range map[string]kubeadm.KeyPair{"an invitation": invited, "an image": image} {
+		err := h.WriteFile(t.Context(), kubeletCertificate, pair.Certificate, 0o644)
+		if err := errors.Join(err, h.WriteFile(t.Context(), kubeletKey, pair.Key, 0o600)); err != nil {
 			t.Fatal(err)
 		}
-		return slices.Contains(cert.ExtKeyUsage, x509.ExtKeyUsageClientAuth)
-	}
-	if isClient() {
-		t.Error("the serving certificate of an invitation admits to the API")
-	}
-	RenewKubelets(t.Context(), inv, hosts, nil, func(string) {})
-	if !isClient() {
-		t.Error("a host of the inventory keeps a certificate with which it cannot return")
+		before := readPair(t, h)
+		if isClient(before) {
+			t.Errorf("the serving certificate of %s admits to the API", name)
+		}
+		RenewKubelets(t.Context(), inv, hosts, nil, func(string) {})
+		after := readPair(t, h)
+		if !isClient(after) {
+			t.Errorf("the host keeps the certificate of %s, with which it cannot return", name)
+		}
+		if bytes.Equal(after.RawSubjectPublicKeyInfo, before.RawSubjectPublicKeyInfo) {
+			t.Errorf("the key of %s now admits to the API", name)
+		}
 	}
 }
