@@ -44,9 +44,12 @@ func (u *Upgrade) Run(ctx context.Context, c Console) error {
 			s.view.Plan(p)
 			return err
 		}
+		agreed := u.Yes // a plan without changes is not confirmed
 		r, began, err := s.planAndApply(ctx, e, b.steps, func(p phase.Plan) error {
 			if p.Changes() > 0 {
-				s.warn("will be lost: the emptyDir volumes of drained pods, the snapshots of earlier upgrades and, with --lose-pods, the pods without a controller")
+				agreed = true
+				s.warn("will be lost: the emptyDir volumes of drained pods, the copies of etcd's data from upgrades " +
+					"and, with --lose-pods, the pods without a controller")
 			}
 			return u.confirmPlan(s, p, "kubeinit upgrade --yes; --dry-run shows what it would change")
 		})
@@ -56,12 +59,31 @@ func (u *Upgrade) Run(ctx context.Context, c Console) error {
 		if err != nil {
 			return err
 		}
-		// A restore of an earlier backup would be refused, because no kubelet may be newer than the restored API servers.
-		if _, err := s.saveAutomaticBackup(ctx); err != nil {
-			s.warn(fmt.Sprintf("the upgrade is complete, but has no backup; run kubeinit backup: %v", err))
-		}
+		s.finishUpgrade(ctx, agreed)
 		return nil
 	})
+}
+
+// finishUpgrade saves a backup of a cluster whose upgrade is verified. A restore of an earlier backup would be refused, because
+// no kubelet may be newer than the restored API servers. Only with that backup and with the user's consent does finishUpgrade
+// delete the copies of etcd's data. A failure is only a warning, because the cluster is upgraded.
+func (s *session) finishUpgrade(ctx context.Context, agreed bool) {
+	const retry = "run kubeinit upgrade --yes again"
+	file, err := s.saveAutomaticBackup(ctx)
+	if err != nil {
+		s.warn(fmt.Sprintf("the upgrade is complete, but has no backup, so the copies of etcd's data stay; %s: %v", retry, err))
+	}
+	if file == "" || !agreed {
+		return
+	}
+	for _, h := range controlPlanes(s.inv, s.hosts) {
+		if s.skipped[h.Name()] {
+			continue
+		}
+		if err := upgrade.DeleteCopies(ctx, h); err != nil {
+			s.warn(fmt.Sprintf("%s keeps copies of etcd's data, with old Secrets; %s: %v", h.Name(), retry, err))
+		}
+	}
 }
 
 // upgradeFindings adapts the preflight findings to an upgrade. If the programs are preinstalled, preflight reports

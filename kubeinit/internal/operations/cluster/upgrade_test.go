@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"context"
 	"maps"
 	"slices"
 	"strings"
@@ -161,4 +162,16 @@ func TestVersionsAreReadFromTagsAndKubelets(t *testing.T) {
 	if diff := cmp.Diff(map[string]string{"m1": "1.36.1", "m2": "1.36.0-rc.1", "n1": "1.35.2"}, got); diff != "" {
 		t.Errorf("-want +got:\n%s", diff)
 	}
+}
+
+func TestCopiesOfEtcdStayIfTheUpgradeHasNoBackup(t *testing.T) {
+	on := newSite(t, "1.36")
+	for _, f := range on.fakes {
+		f.On("sh -c * kubeinit-copies *", func(context.Context, hosttest.Call) hosttest.Result {
+			t.Error("the copies are deleted")
+			return hosttest.Result{}
+		})
+	}
+	s, _ := on.session(Consent{})
+	s.finishUpgrade(t.Context(), true) // the fake hosts cannot save a backup
 }

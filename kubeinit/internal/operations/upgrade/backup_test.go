@@ -3,6 +3,7 @@ package upgrade
 import (
 	"bytes"
 	"crypto/sha256"
+	"errors"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -109,4 +110,33 @@ func TestSnapshotIsKeptWhileKubeadmOfAnInterruptedRunUpgrades(t *testing.T) {
 		return
 	}
 	t.Fatal("no step takes a snapshot")
+}
+
+// The script runs with the real shell, and a second time when nothing is left.
+func TestOnlyCopiesOfEtcdAreDeleted(t *testing.T) {
+	dir := t.TempDir()
+	stays := map[string]bool{
+		"it's tmp/kubeadm-backup-etcd-2026-01-02-03-04-05/etcd/member/snap/db": false,
+		"it's tmp/kubeadm-backup-etcd-2027-01-02-03-04-05/etcd/member/snap/db": false,
+		"it's tmp/kubeadm-backup-manifests-2027-01-02-03-04-05/etcd.yaml":      true,
+		"etcd/before-v1.34.4.db": false,
+		"etcd/mine.db":           true,
+	}
+	for name := range stays {
+		file := filepath.Join(dir, name)
+		if err := errors.Join(os.MkdirAll(filepath.Dir(file), 0o700), os.WriteFile(file, nil, 0o600)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	args := deleteCopies(filepath.Join(dir, "it's tmp"), filepath.Join(dir, "etcd"))
+	for range 2 {
+		if out, err := exec.CommandContext(t.Context(), args[0], args[1:]...).CombinedOutput(); err != nil {
+			t.Errorf("%v: %s", err, out)
+		}
+	}
+	for name, want := range stays {
+		if _, err := os.Stat(filepath.Join(dir, name)); (err == nil) != want {
+			t.Errorf("%s exists: %t, want %t", name, err == nil, want)
+		}
+	}
 }
