@@ -102,6 +102,11 @@ const expiryNotice = 10 * 24 * time.Hour
 // Problems returns IssuerProblems, and the problems of each member.
 func (s State) Problems(now time.Time) []Problem {
 	problems := s.IssuerProblems()
+	for _, name := range s.WorkerIssuers() {
+		problems = append(problems, Problem{ID: check.MeshIssuer, Host: name,
+			Text: "the worker " + name + " is an issuer of the mesh, and so can admit and revoke any member",
+			Fix:  "kubeinit apply -f FILE, with " + s.Name() + ".recovery beside the inventory, when " + DismissalNeeds})
+	}
 	for _, hs := range s.running() {
 		if !hs.member {
 			continue

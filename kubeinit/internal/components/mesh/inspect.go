@@ -20,6 +20,8 @@ type hostState struct {
 	issuer      bool               // meshd says that the host is an issuer or, without a status, the host has an issuer's key
 	hasRootKey  bool               // the host has the root CA key
 	createdRoot bool               // kubeinit has created a root CA on the host
+	appointed   bool               // kubeinit has made the host an issuer
+	dismissed   bool               // kubeinit has withdrawn the role that it gave, and has deleted the keys
 	founding    bool               // kubeinit has begun to found a mesh on the host, and has not finished; see meshFounded
 	hasAddress  bool               // the host's NodeIP is on one of its interfaces
 	status      *meshstatus.Status // the answer of meshd status; nil if meshd was not asked or did not answer
@@ -34,6 +36,8 @@ const inspectScript = `state=$1 address=$2 founded=$3
 [ -e "$state/issuer.key" ] && echo issuer
 [ -e "$state/authority.key" ] && echo root
 { [ -e ` + rootCreated + ` ] || grep -qsF '` + foundation + `' ` + journal.File + `; } && echo had-root
+grep -qsF '` + appointmentTitle + `' ` + journal.File + ` && echo appointed
+[ -e ` + dismissedMark + ` ] && echo dismissed
 ip -o address show to "$address" 2>/dev/null | grep -q . && echo address
 true`
 
@@ -53,6 +57,8 @@ func (hs *hostState) inspect(ctx context.Context, h host.Host) {
 		hs.hasAddress = slices.Contains(words, "address")
 		hs.hasRootKey = slices.Contains(words, "root")
 		hs.createdRoot = slices.Contains(words, "had-root")
+		hs.appointed = slices.Contains(words, "appointed")
+		hs.dismissed = slices.Contains(words, "dismissed")
 		hs.founding = slices.Contains(words, "begun")
 		if hs.founding || !hs.inMesh {
 			return

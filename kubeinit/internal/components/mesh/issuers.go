@@ -85,8 +85,11 @@ func IsIssuer(ctx context.Context, h host.Host) (bool, error) {
 // is removed with the membership.
 type appointment struct{ founder host.Host }
 
+// appointmentTitle is the title of the step. inspectScript searches the journal for this text.
+const appointmentTitle = "second issuer of the mesh"
+
 // String is the title of the step.
-func (*appointment) String() string { return "second issuer of the mesh" }
+func (*appointment) String() string { return appointmentTitle }
 
 // Observe asks the member.
 func (a *appointment) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {

@@ -140,13 +140,7 @@ chmod 755 /usr/local/bin/systemctl
 func TestRealMeshOfSingleMachines(t *testing.T) {
 	c := newCloud(t)
 	c.inv.Host("b").Roles = []inventory.Role{inventory.ControlPlane} // a worker never becomes an issuer
-	topology := netlab.Topology{Nets: []netlab.Net{{Name: "underlay", Prefixes: []netip.Prefix{netip.MustParsePrefix("198.18.0.0/24")}}}}
-	for i, h := range c.inv.Hosts {
-		at := netip.PrefixFrom(netip.AddrFrom4([4]byte{198, 18, 0, byte(i + 1)}), 24)
-		topology.Hosts = append(topology.Hosts, netlab.HostSpec{Name: h.Name, Interfaces: []netlab.Iface{{Net: "underlay", Name: "eth0", Addrs: []netip.Prefix{at}}}})
-		c.inv.Hosts[i].SSH.Address = at.Addr().String()
-	}
-	w := netlabtest.Start(t, topology)
+	w := c.startUnderlay()
 	m := c.moveInto(w)
 	before := map[string]string{}
 	for name, h := range c.hosts {
@@ -204,6 +198,18 @@ func TestRealMeshOfSingleMachines(t *testing.T) {
 			t.Errorf("%s after reset: -before +after:\n%s", name, diff)
 		}
 	}
+}
+
+// startUnderlay starts the hosts of the inventory in one LAN.
+func (c *cloud) startUnderlay() *netlab.World {
+	topology := netlab.Topology{Nets: []netlab.Net{{Name: "underlay", Prefixes: []netip.Prefix{netip.MustParsePrefix("198.18.0.0/24")}}}}
+	for i, h := range c.inv.Hosts {
+		at := netip.PrefixFrom(netip.AddrFrom4([4]byte{198, 18, 0, byte(i + 1)}), 24)
+		uplink := netlab.Iface{Net: "underlay", Name: "eth0", Addrs: []netip.Prefix{at}}
+		topology.Hosts = append(topology.Hosts, netlab.HostSpec{Name: h.Name, Interfaces: []netlab.Iface{uplink}})
+		c.inv.Hosts[i].SSH.Address = at.Addr().String()
+	}
+	return netlabtest.Start(c.t, topology)
 }
 
 // moveInto replaces the simulated hosts by those of a laboratory, and returns the configuration that gives them the real meshd.
@@ -387,7 +393,7 @@ func (c *cloud) loseIssuers(e *phase.Executor, joined *Config) {
 	recoverOn("c")
 	apply(Join)
 	apply(Steps)
-	if s := inspect(); len(s.Issuers()) != 2 || s.NewRootHost() != "" {
+	if s := inspect(); len(s.Issuers()) != 2 || s.hostForLostRoot() != "" {
 		c.t.Errorf("issuers at the end: %q", s.Issuers())
 	}
 

@@ -1,6 +1,7 @@
 package mesh
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -14,7 +15,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 )
 
-// If a mesh that kubeinit has founded loses its root CA key, the caller replaces the root CA in three calls:
+// If a mesh that kubeinit has founded loses its root CA key, or has WorkerIssuers, the caller replaces the root CA in three calls:
 //
 //  1. NewRootHost decides whether that is necessary, and chooses the host.
 //  2. Recover runs meshd recover there with the recovery secret. meshd prints the secret for the next recovery.
@@ -28,10 +29,23 @@ const (
 	rootCreated = meshState + "/kubeinit-root-ca"
 )
 
-// NewRootHost returns the host that must create a new root CA, or "". A new root CA is needed if a mesh that kubeinit has
-// founded has too few running issuers, and has lost the root CA key, which appoints issuers. The result is "" unless
-// that loss is proven. A control plane is preferred.
-func (s State) NewRootHost() string {
+// NewRootHost returns the host that must create a new root CA for a mesh that kubeinit has founded, or "".
+func (s State) NewRootHost() string { return cmp.Or(s.hostForLostRoot(), s.hostForDismissal()) }
+
+// NewRootReason says why the mesh needs a new root CA, also if no host can create one now. It is empty if the mesh needs none.
+func (s State) NewRootReason() string {
+	if s.hostForLostRoot() != "" {
+		return "the mesh lacks an issuer, and has lost its root CA key"
+	}
+	if workers := s.WorkerIssuers(); len(workers) > 0 {
+		return "the worker " + workers[0] + " is an issuer of the mesh, and only a new root CA withdraws that role"
+	}
+	return ""
+}
+
+// hostForLostRoot returns a host if the mesh has too few running issuers, and has lost the root CA key, which appoints issuers.
+// The result is "" unless that loss is proven. A control plane is preferred.
+func (s State) hostForLostRoot() string {
 	issuers := s.Issuers()
 	enoughIssuers := len(issuers) >= min(2, len(issuerHosts(s.inv)))
 	if s.Name() == "" || enoughIssuers || checkSameMesh(s.seen) != nil {
@@ -81,7 +95,7 @@ func (s State) mayHideRoot(h *inventory.Host) bool {
 }
 
 // recoverScript runs meshd recover. It appends to the output of earlier attempts, because any of them may have taken effect.
-const recoverScript = `umask 077; meshd recover --yes >>` + recoveryOutput + ` && : >` + rootCreated
+const recoverScript = `umask 077; meshd recover --yes >>` + recoveryOutput + ` && rm -f ` + dismissedMark + ` && : >` + rootCreated
 
 // Recover creates a new root CA on the named host, which becomes the only issuer, and waits until the hosts use that CA.
 // It tries the secrets from the last to the first. The next recovery secret stays on the host until CollectSecrets runs.

@@ -126,8 +126,8 @@ var (
 var (
 	MeshIssuer = Status.declare(meshStatusSubject, Check{
 		name:  "mesh-issuer",
-		cause: "No issuer runs. One running issuer, or issuers in only one site, are a warning.",
-		fix:   "Start meshd on an issuer that is down, or run `meshd issuer add` for a host of another site.",
+		cause: "No issuer runs. One running issuer, issuers in only one site, or a worker that kubeinit has made an issuer, are a warning.",
+		fix:   "Start meshd on an issuer that is down, or run `kubeinit apply`.",
 	})
 	MeshUnlisted = Status.declare(meshStatusSubject, Check{
 		name:  "mesh-unlisted",

@@ -31,7 +31,7 @@ func (o *Plan) Run(ctx context.Context, c Console) error {
 		}
 		s.warnOfCertificates(ctx)
 		state := mesh.Inspect(ctx, s.inv, s.hosts)
-		s.warnOfLostRoot(state)
+		s.warnOfRoot(state)
 		s.warnOfUnlistedMembers(ctx)
 		if planEnds, err := s.showReconnect(ctx, state, o.Out); planEnds || err != nil {
 			return err

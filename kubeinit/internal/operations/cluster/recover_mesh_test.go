@@ -78,6 +78,54 @@ func TestLostRootCAIsReplacedOnlyWithConsentAndTheNextSecretIsKept(t *testing.T)
 	}
 }
 
+// Only the worker n1 is left. The control planes count as joined once an issuer exists.
+func TestRestoreMovesTheRootCAFromTheWorkerToAControlPlane(t *testing.T) {
+	const name = "planet-5f5f5f5f5f5f5f5f"
+	secrets := []string{strings.Repeat("a", 43), strings.Repeat("b", 43), strings.Repeat("c", 43)}
+	on := newSite(t, "1.36")
+	on.inv.Sites[0].Mesh = inventory.MeshNode
+	set := func(gateway, files string, issuer bool) {
+		on.fakes[gateway].OnOutput("sh -c * kubeinit-look *", "state address "+files)
+		on.fakes[gateway].OnOutput("meshd status --json",
+			fmt.Sprintf(`{"mesh": {"name": "planet", "id": "5f5f5f5f5f5f5f5f00"}, "self": {"gateway": %q, "issuer": %t}}`, gateway, issuer))
+	}
+	var events []string
+	for gateway, f := range on.fakes {
+		f.OnOutput("sh -c * kubeinit-look *", "")
+		f.On("sh -c * kubeinit-recover", func(_ context.Context, c hosttest.Call) hosttest.Result {
+			if got := strings.TrimSpace(c.Stdin); got != secrets[len(events)] {
+				t.Errorf("%s gets the secret %s after %q", gateway, got, events)
+			}
+			events = append(events, "root CA on "+gateway)
+			on.write("/var/lib/meshd/kubeinit-recovery", "\n  "+secrets[len(events)]+"\n", gateway)
+			for _, plane := range []string{"m1", "m2", "m3"} {
+				set(plane, "", false)
+			}
+			set("n1", "root had-root", false)
+			set(gateway, "root had-root", true)
+			return hosttest.Result{}
+		})
+		f.On("sh -c * kubeinit-delete-keys", func(context.Context, hosttest.Call) hosttest.Result {
+			events = append(events, "no keys on "+gateway)
+			return hosttest.Result{}
+		})
+	}
+	set("n1", "", false)
+	s, out := on.session(Consent{})
+	s.file, s.restoring = on.file, true
+	before := s.inspectMesh(t.Context())
+	if err := s.replaceRoot(t.Context(), before, secrets[:1]); err != nil {
+		t.Fatal(err)
+	}
+	err := new(Apply).convergeRoot(t.Context(), s, before, secrets[:1], nil)
+	if want := []string{"root CA on n1", "root CA on m1", "no keys on n1"}; err != nil || !slices.Equal(events, want) {
+		t.Errorf("got %q, want %q: %v\n%s", events, want, err, out)
+	}
+	if got := s.readRecoverySecrets(name); !slices.Equal(got, secrets[1:]) {
+		t.Errorf("the workstation has the secrets %q", got)
+	}
+}
+
 func TestRestoreRevokesOnlyControlPlanesThatDoNotReturn(t *testing.T) {
 	on := newSite(t, "1.36")
 	then := on.decide()
