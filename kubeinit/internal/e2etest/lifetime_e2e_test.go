@@ -3,6 +3,7 @@
 package e2etest
 
 import (
+	"bytes"
 	"crypto/rand"
 	"crypto/tls"
 	"crypto/x509"
@@ -28,9 +29,12 @@ END`
 // exposedAPI is the only listener of Kubernetes that the inventory of init opens.
 var exposedAPI = netip.MustParseAddrPort("192.168.10.101:6443")
 
-// The inventory is that of kubeinit init. The control plane is at home, and the worker is a rented server with swap.
+// The inventory is that of kubeinit init, with OIDC and the pod range of earlier releases. The control plane is at home, and
+// the worker is a rented server with swap.
 func TestNetworkStaysClosedThroughTheLifeOfACluster(t *testing.T) {
 	c := newClusterOfInit(t, program(t, "kubeinit"))
+	c.onOperator("sed", "-i", "s|podSupernet: .*|podSupernet: 10.128.0.0/14|", "cluster.yaml")
+	provider := c.configureOIDC()
 	c.on("gw10", homeRouter)
 	c.on("node01", showSwap)
 	s := c.startScan(exposedAPI)
@@ -39,8 +43,13 @@ func TestNetworkStaysClosedThroughTheLifeOfACluster(t *testing.T) {
 	c.deployWeb(2)
 	c.runStages(s, []scenario{
 		{"Refusals", refusesPoliciesAndAnonymousClients},
+		{"OIDC", provider.admitsItsUsers},
+		{"ServingCertificate", servingCertificateServesAndAdmits},
+		{"OmittedPodRange", keepsAnOmittedPodRange},
 		{"Flush", servesAfterAFlush},
 		{"LongPause", returnsFromALongPause},
+		{"LostControlPlane", restoresALostControlPlane},
+		{"Upgrade", upgradeLeavesNoCopies},
 	})
 }
 
@@ -154,4 +163,71 @@ func (c *cluster) expireClientCertificate(node string) {
 	text := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: expired})
 	text = append(text, c.on(node, "sed -n '/BEGIN.*PRIVATE KEY/,/END.*PRIVATE KEY/p' "+file)...)
 	must(c.world.Host(node).WriteFile(c.t.Context(), strings.TrimSpace(c.on(node, "readlink -f "+file)), text, 0o600))
+}
+
+// relabelAPIServer gives the API server's image the tag of the first patch release.
+const relabelAPIServer = `manifest=/etc/kubernetes/manifests/kube-apiserver.yaml
+image=$(sed -n 's/^ *image: *//p' $manifest)
+ctr -n k8s.io images tag "$image" "${image%.*}.0"
+sed "s|$image|${image%.*}.0|" $manifest >/etc/kubernetes/relabelled
+mv /etc/kubernetes/relabelled $manifest`
+
+// The laboratory has one patch release of each version. After relabelAPIServer, kubeadm still upgrades the control plane.
+func upgradeLeavesNoCopies(t *testing.T, c *cluster) {
+	c.on("master01", relabelAPIServer)
+	c.await(nodeDeadline, "the relabelled API server is ready", func() (string, bool) {
+		const state = "jsonpath={.spec.containers[0].image} {.status.containerStatuses[0].ready}"
+		out, err := c.kubectlOn("master01", "-n", "kube-system", "get", "pod", "kube-apiserver-master01", "-o", state)
+		return fmt.Sprint(out, err), strings.HasSuffix(out, ".0 true")
+	})
+	t.Log(c.mustKubeinit("upgrade", "--yes"))
+	left := c.on("master01", "ls /etc/kubernetes/tmp /var/lib/kubeinit/etcd")
+	hasEtcdCopy := strings.Contains(left, "kubeadm-backup-etcd-") || strings.Contains(left, ".db")
+	if hasEtcdCopy || !strings.Contains(left, "kubeadm-backup-manifests-") {
+		t.Errorf("want kubeadm's copy of the manifests, and no copy of etcd's data:\n%s", left)
+	}
+	refusesPoliciesAndAnonymousClients(t, c)
+}
+
+// The later stages run without the key too.
+func keepsAnOmittedPodRange(t *testing.T, c *cluster) {
+	c.onOperator("sed", "-i", "/podSupernet/d", "cluster.yaml")
+	if rules := c.mustKubeinit("check", "--firewall", "nft"); !strings.Contains(rules, "10.128.0.0/14") {
+		t.Errorf("the rules are for another pod range:\n%s", rules)
+	}
+}
+
+// The mesh loses its only issuer, so the worker has to create a root CA before the new control plane can join.
+func restoresALostControlPlane(t *testing.T, c *cluster) {
+	c.mustKubeinit("backup", "--out", "planet.age")
+	if err := c.world.Reinstall(t.Context(), "master01"); err != nil {
+		t.Fatal(err)
+	}
+	t.Log(c.mustKubeinit("restore", "--from", "planet.age", "--yes"))
+	if got := strings.TrimSpace(c.on("node01", "meshd issuer list")); got != "master01" {
+		t.Errorf("the issuers are %s, want master01", got)
+	}
+	c.on("node01", "test ! -e /var/lib/meshd/authority.key; test ! -e /var/lib/meshd/issuer.key")
+	c.awaitWeb()
+}
+
+// The kubelet has started with a key of its own, and has then got another one.
+func servingCertificateServesAndAdmits(t *testing.T, c *cluster) {
+	const node = "node01"
+	if out, err := c.kubectlOn(node, "--kubeconfig", "/etc/kubernetes/bootstrap-kubelet.conf", "get", "node", node); err != nil {
+		t.Errorf("%v: %s", err, out)
+	}
+	stored, _ := pem.Decode([]byte(c.on(node, "cat /var/lib/kubelet/pki/kubelet.crt")))
+	address := c.kubectl("get", "node", node, "-o", `jsonpath={.status.addresses[?(@.type=="InternalIP")].address}`)
+	c.await(nodeDeadline, "the kubelet serves with its new certificate", func() (string, bool) {
+		conn, err := c.world.Host(node).Net().Dial(c.t.Context(), "tcp", address+":10250")
+		if err != nil {
+			return err.Error(), false
+		}
+		// Before 1.36, only a client that sends a name gets a reloaded certificate. The certificate is compared below.
+		client := tls.Client(conn, &tls.Config{ServerName: node, InsecureSkipVerify: true})
+		defer client.Close()
+		err = client.HandshakeContext(c.t.Context())
+		return fmt.Sprint(err), err == nil && bytes.Equal(client.ConnectionState().PeerCertificates[0].Raw, stored.Bytes)
+	})
 }
