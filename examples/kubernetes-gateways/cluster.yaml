@@ -10,7 +10,6 @@
 cluster:
   name: acme
   version: "1.37"
-  networkPolicy: true
 
 sites:
   - {name: zurich, prefixes: [192.168.10.0/24], gateways: [gw-zurich]}
