@@ -34,7 +34,9 @@ func TestOIDCKeepsItsNamesBesideTheLimitOnAnonymousClients(t *testing.T) {
 			`claimMappings: {username: {claim: sub, prefix: ""}, groups: {claim: teams, prefix: ""}}`,
 		},
 		"prefixes": {
-			inventory.Options{"oidc-username-claim": "email", "oidc-username-prefix": "u:", "oidc-groups-claim": "g", "oidc-groups-prefix": "-"},
+			inventory.Options{
+				"oidc-username-claim": "email", "oidc-username-prefix": "u:", "oidc-groups-claim": "g", "oidc-groups-prefix": "-",
+			},
 			`claimMappings: {username: {claim: email, prefix: "u:"}, groups: {claim: g, prefix: "-"}}`,
 		},
 		"required claims": {

@@ -266,7 +266,8 @@ func TestFaultsAreNamedWithLineFieldAndFix(t *testing.T) {
 		{"nodeIP of the host itself", variant(t, "192.168.10.101", "127.0.0.1"), "f:9: hosts[0].nodeIP: 127.0.0.1 is not the address of one host; want " + wantAddress},
 		{"nodeIP on the link", variant(t, "192.168.10.101", "fe80::1"), "f:9: hosts[0].nodeIP: fe80::1 is not reachable from another LAN; want " + wantAddress},
 		{
-			"nodeIP of another family", strings.Replace(variant(t, "192.168.10.101", "2001:db8::1"), "192.168.10.0/24", "'2001:db8::/64'", 1),
+			"nodeIP of another family",
+			strings.Replace(variant(t, "192.168.10.101", "2001:db8::1"), "192.168.10.0/24", "'2001:db8::/64'", 1),
 			"f:9: hosts[0].nodeIP: 2001:db8::1 is IPv6, and podSupernet 10.64.0.0/14 is IPv4; want both of one family",
 		},
 		{"services in pods, both default and not", cluster("podSupernet: 10.96.0.0/12"), "f:3: cluster.podSupernet: 10.96.0.0/12 overlaps 10.96.0.0/16, serviceSubnet, the default; want prefixes that share no address"},
