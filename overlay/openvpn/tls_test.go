@@ -710,3 +710,18 @@ func TestTLSOverTCP(t *testing.T) {
 	mustOpen(t, b)
 	mustPassBoth(t, a, b)
 }
+
+// OpenVPN does not acknowledge the notification, and calls again after a second. If the closing side answered that call,
+// OpenVPN would wait a minute for the rest of the handshake.
+func TestSideThatHasSentItsExitNotificationAnswersNoNewHandshake(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, s := tlsPair(t, newMemNet())
+		ec, es := mustOpen(t, c), mustOpen(t, s)
+		mustPassBoth(t, c, s)
+		es.link.Load().notifyExit()
+		time.Sleep(20 * time.Second) // virtual
+		if st := ec.Status(); st.State == StateUp {
+			t.Errorf("the caller has a new session: %+v", st)
+		}
+	})
+}

@@ -344,6 +344,7 @@ func (c *tlsChannel) failed(s *session, k *key, err error) {
 // (process_received_occ_msg in occ.c of 2.5).
 func (c *tlsChannel) notifyExit() {
 	c.mu.Lock()
+	c.cookieCheck = nil // the peer calls again within exitTimeout, and would wait a minute for a handshake that this side abandons
 	s := c.active
 	if s == nil {
 		c.mu.Unlock()
