@@ -15,6 +15,9 @@ import (
 // the whole host again, because the kernel does not announce the change of every sysctl.
 const settledFor = 3 * time.Second
 
+// guardSettledFor is settledFor for the uplinks' guard. That needs no sysctl, and only a change of its own table goes unnoticed.
+const guardSettledFor = 10 * time.Minute
+
 // hostPlan has the addresses, routes and sysctls that a State needs, and the further inputs of the checks.
 type hostPlan struct {
 	site      site.Model
@@ -33,8 +36,8 @@ type hostChanges struct {
 	plan *hostPlan // what the host is known to have, or nil
 	at   time.Time // when plan was applied
 
-	// guard is what the host is known to have, or nil. It does not age, because the kernel announces each change of its parts.
-	guard *hostnet.UplinkGuard
+	guard   *hostnet.UplinkGuard // what the host is known to have, or nil
+	guardAt time.Time            // when guard was applied
 }
 
 // note records that the host may have changed.

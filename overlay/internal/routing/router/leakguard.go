@@ -106,14 +106,14 @@ func uplinkGuard(e fw.Egress) hostnet.UplinkGuard {
 
 // setUplinkGuard installs g, unless the host is known to have it.
 func (h *kernel) setUplinkGuard(ctx context.Context, g hostnet.UplinkGuard) error {
-	if reflect.DeepEqual(h.changes.guard, &g) {
+	if reflect.DeepEqual(h.changes.guard, &g) && time.Since(h.changes.guardAt) < guardSettledFor {
 		return nil
 	}
 	h.changes.guard = nil
 	if err := h.net.SetUplinkGuard(ctx, g); err != nil {
 		return err
 	}
-	h.changes.guard = &g
+	h.changes.guard, h.changes.guardAt = &g, time.Now()
 	return nil
 }
 
