@@ -58,10 +58,22 @@ func TestCipherFollowsTheSettingOfEachRun(t *testing.T) {
 	})
 }
 
+func TestPairKeepsAESAfterAFilterHasDroppedAllOfWireGuard(t *testing.T) {
+	t.Parallel()
+	inPathWorld(t, 3, func(_ *testing.T, w *pathWorld) {
+		w.holds(time.Second, "the best cipher", w.encrypts(1, 2, bestCipher()))
+		w.filter.Store(&filter{[]byte{1, 2, 3, 4, udp.TypeTransportAES}, [][2]int{{1, 2}, {2, 1}}, 0})
+		time.Sleep(20 * time.Second) // virtual
+		w.filter.Store(&filter{})
+		w.await(10*time.Minute, "the direct path", w.uses(false, core.PathDirect))
+		w.holds(time.Second, "the best cipher", w.encrypts(1, 2, bestCipher()))
+	})
+}
+
 func TestFilterThatDropsOnlyAESMakesThePairUseChaCha20(t *testing.T) {
 	t.Parallel()
 	both := [][2]int{{1, 2}, {2, 1}}
-	for name, pairs := range map[string][][2]int{"both directions": both, "one direction": both[:1]} {
+	for name, pairs := range map[string][][2]int{"both directions": both, "one direction": both[:1], "the other direction": both[1:]} {
 		t.Run(name, func(t *testing.T) {
 			inPathWorld(t, 3, func(_ *testing.T, w *pathWorld) {
 				w.holds(time.Second, "the best cipher", w.encrypts(1, 2, bestCipher()))

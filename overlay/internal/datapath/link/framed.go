@@ -1,10 +1,12 @@
 package link
 
 import (
+	"slices"
 	"sync/atomic"
 
 	"golang.zx2c4.com/wireguard/conn"
 
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/udp"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/via"
 )
@@ -16,7 +18,7 @@ import (
 //
 //	0      1         4                      132
 //	+------+---------+----------------------+------------------------------------+
-//	| type | 0, 0, 0 | probe or reply [128] | zeros: 16 for type 1, 12 for type 4 |
+//	| type | 0, 0, 0 | probe or reply [128] | zeros: 16 for type 1, and else 12   |
 //	+------+---------+----------------------+------------------------------------+
 //
 // Package fw has the same layout in the rule that keeps these datagrams from the kernel's WireGuard.
@@ -26,6 +28,7 @@ const (
 	unframed       frame = 0
 	handshakeFrame frame = 1 // a handshake initiation without a cookie (WireGuard paper, section 5.4.2)
 	dataFrame      frame = typeTransport
+	aesFrame       frame = udp.TypeTransportAES // see noteFrame
 
 	framedAt  = 4
 	framedEnd = framedAt + ProbeSize
@@ -36,7 +39,7 @@ func (f frame) length() int {
 	switch f {
 	case handshakeFrame:
 		return 148
-	case dataFrame:
+	case dataFrame, aesFrame:
 		return 144
 	case unframed:
 	}
@@ -63,13 +66,19 @@ func (p *Port) SendFramedProbe(id trust.GatewayID, to via.Path, challenge [16]by
 	if pe == nil {
 		return ErrUnknownPeer
 	}
-	p.avoidAES(pe)
-	f := dataFrame
+	frames := []frame{dataFrame}
 	if handshake {
-		f = handshakeFrame
+		frames = []frame{handshakeFrame}
+	} else if pe.offersAES.Load() {
+		frames = append(slices.Repeat([]frame{aesFrame}, aesCopies), dataFrame)
 	}
-	pr := &Probe{Challenge: challenge, Boot: p.own.Boot}
-	return p.sendInFrame(id, pe.sendKeys(), kindProbe, pr, f, p.sources.forTraffic(p.sock, to.Name()), &p.counters.probesSent)
+	pr, endpoint := &Probe{Challenge: challenge, Boot: p.own.Boot}, p.sources.forTraffic(p.sock, to.Name())
+	for _, f := range frames {
+		if err := p.sendInFrame(id, pe.sendKeys(), kindProbe, pr, f, endpoint, &p.counters.probesSent); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // sendInFrame sends a probe or a reply of ProbeSize bytes in frame f, which may be unframed. sent, if not nil, counts it.

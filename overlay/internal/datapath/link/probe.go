@@ -241,8 +241,8 @@ func (p *Port) receiveProbe(b []byte, f frame, from conn.Endpoint) {
 		if !answer {
 			return
 		}
-		if f != unframed {
-			p.avoidAES(owner.peer)
+		if p.noteFrame(owner.peer, f); f == aesFrame && !owner.peer.offersAES.Load() {
+			return
 		}
 		owner.peer.lastProbed.Store(time.Now().UnixNano())
 		p.sources.noteProbe(p.sock, from)
@@ -253,7 +253,10 @@ func (p *Port) receiveProbe(b []byte, f frame, from conn.Endpoint) {
 		}
 	case len(b) != ProbeSize: // a reply always has this size
 		p.counters.format.Add(1)
+	case f == aesFrame: // the prober waits for the reply in dataFrame
+		p.noteFrame(owner.peer, f)
 	default:
+		p.noteFrame(owner.peer, f)
 		pr.WireGuard = keys.peerWireGuard
 		p.receiveReply(owner, pr, from)
 	}
