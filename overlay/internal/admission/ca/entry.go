@@ -149,7 +149,9 @@ func (g grant) join(other grant) grant {
 	if !g.withdrawn() && g.Number != 0 && other.Number != 0 {
 		number = min(g.Number, other.Number) // the lower number wins conflicts
 	}
-	return grant{Turn: g.Turn, Number: number, Shown: max(g.Shown, other.Shown), At: latest(g.At, other.At), After: max(g.After, other.After)}
+	return grant{
+		Turn: g.Turn, Number: number, Shown: max(g.Shown, other.Shown), At: latest(g.At, other.At), After: max(g.After, other.After),
+	}
 }
 
 // nextTurn returns the turn for an operator's withdrawal or grant. The turn is at least twice the Unix time in minutes,

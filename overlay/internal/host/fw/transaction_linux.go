@@ -142,7 +142,8 @@ func (t *tableSocket) message(kind uint16, flags netlink.HeaderFlags, fill func(
 // with an error for each message that fails, or else with the acknowledgement that commit requests for the last message.
 func (t *tableSocket) commit(batch ...netlink.Message) error {
 	delimiter := func(kind netlink.HeaderType) []netlink.Message {
-		return []netlink.Message{{Header: netlink.Header{Type: kind, Flags: netlink.Request}, Data: []byte{0, 0, 0, unix.NFNL_SUBSYS_NFTABLES}}}
+		header := netlink.Header{Type: kind, Flags: netlink.Request}
+		return []netlink.Message{{Header: header, Data: []byte{0, 0, 0, unix.NFNL_SUBSYS_NFTABLES}}}
 	}
 	if t.err != nil {
 		return t.err
