@@ -131,9 +131,11 @@ func (m *benchMesh) create(size benchtest.Size) {
 		m.step("await 'gw-"+benchtest.Site(i)+" ' status", 0)
 		m.closePeers()
 	}
+	// A large mesh probes idle peers rarely. After the restart, policy set no longer waits for the gateways that have just stopped.
+	m.stop()
+	m.step("run", 0)
 	m.startPeer(m.peerStore, 1)
 	m.step("await 'gw-site1 +up' status", 0)
-	m.step("await ' 1 of [0-9]+ other gateways up' status", 0) // policy set waits for each gateway that counts as up
 	m.step("policy set acl", 0)
 	m.awaitACL()
 	m.close()
