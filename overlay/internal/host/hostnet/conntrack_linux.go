@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"os"
 	"slices"
 
 	"github.com/vishvananda/netlink/nl"
@@ -27,26 +28,26 @@ func Forget(to []netip.Prefix, stale func(Connection) bool) (int, error) {
 // Revise applies to each conntrack entry the Revision that decide returns, and returns the number of changed entries.
 // The prefixes in to only select the address families to list: decide sees every entry of those families.
 func (Conntrack) Revise(to []netip.Prefix, decide func(Connection) Revision) (int, error) {
-	total := 0
-	for _, family := range []uint8{unix.AF_INET, unix.AF_INET6} {
-		if !slices.ContainsFunc(to, func(p netip.Prefix) bool { return p.Addr().Is4() == (family == unix.AF_INET) }) {
-			continue
-		}
-		// The second result says whether to send the request. It is false for Keep, and for Loosen if the kernel
-		// already skips the check of the entry's sequence numbers.
-		n, err := changeEntries(family, func(e flowEntry) (request, bool) {
-			revision := decide(e.connection())
-			if revision == Loosen {
-				return request{nl.IPCTNL_MSG_CT_NEW, encodeLiberalTCP()}, !e.liberal
-			}
-			return request{operation: nl.IPCTNL_MSG_CT_DELETE}, revision == Delete
-		})
-		total += n
-		if err != nil {
-			return total, fmt.Errorf("change conntrack entries: %w", err)
-		}
+	if len(to) == 0 {
+		return 0, nil
 	}
-	return total, nil
+	family := familyOf(to[0].Addr())
+	if slices.ContainsFunc(to, func(p netip.Prefix) bool { return familyOf(p.Addr()) != family }) {
+		family = unix.AF_UNSPEC // one listing for both families
+	}
+	// The second result says whether to send the request. It is false for Keep, and for Loosen if the kernel
+	// already skips the check of the entry's sequence numbers.
+	changed, err := changeEntries(uint8(family), func(e flowEntry) (request, bool) {
+		revision := decide(e.connection())
+		if revision == Loosen {
+			return request{nl.IPCTNL_MSG_CT_NEW, encodeLiberalTCP()}, !e.liberal
+		}
+		return request{operation: nl.IPCTNL_MSG_CT_DELETE}, revision == Delete
+	})
+	if err != nil {
+		return changed, fmt.Errorf("change conntrack entries: %w", err)
+	}
+	return changed, nil
 }
 
 // request is a ctnetlink request that changes or deletes one entry.
@@ -128,6 +129,10 @@ func listEntries(family uint8, each func(e flowEntry, attributes []byte)) error 
 // listFiltered is listEntries for the entries that the attributes in filter select. The kernel sends only those, but an older
 // kernel ignores an attribute that it does not know.
 func listFiltered(family uint8, filter []byte, each func(e flowEntry, attributes []byte)) error {
+	// A listing visits every bucket of a hash table that all network namespaces share, which takes milliseconds.
+	if count, err := os.ReadFile("/proc/sys/net/netfilter/nf_conntrack_count"); err == nil && string(count) == "0\n" {
+		return nil
+	}
 	return conntrack(family, nl.IPCTNL_MSG_CT_GET, unix.NLM_F_DUMP, filter, func(m []byte) bool {
 		m = m[min(len(m), nl.SizeofNfgenmsg):] // the attributes follow struct nfgenmsg
 		if e := parseFlow(m); e.original.from.Addr().IsValid() && e.reply.to.Addr().IsValid() {

@@ -38,6 +38,7 @@ func messages(b []byte) iter.Seq[netlinkMessage] {
 type routeMessage struct {
 	routeKey
 	protocol, scope int
+	kind            uint8 // rtm_type, such as RTN_UNICAST
 	flags           uint32
 	sourceSpecific  bool
 	attributes      []byte
@@ -58,6 +59,7 @@ func parseRoute(b []byte) (m routeMessage, ok bool) {
 	}
 	family, bits, sourceBits, tos, table := b[0], int(b[1]), b[2], b[3], b[4] // the first fields of struct rtmsg
 	m = routeMessage{protocol: int(b[5]), scope: int(b[6]), flags: binary.NativeEndian.Uint32(b[8:]), attributes: b[unix.SizeofRtMsg:]}
+	m.kind = b[7]
 	isIP := family == unix.AF_INET || family == unix.AF_INET6
 	isCached := m.flags&unix.RTM_F_CLONED != 0
 	if !isIP || table != unix.RT_TABLE_MAIN || isCached {

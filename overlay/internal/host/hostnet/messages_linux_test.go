@@ -3,6 +3,7 @@ package hostnet
 import (
 	"bytes"
 	"encoding/binary"
+	"net/netip"
 	"slices"
 	"testing"
 
@@ -37,6 +38,34 @@ func TestOnlyRoutesThatAreReadMatter(t *testing.T) {
 		{"cut off", bgp[:20], true},
 	} {
 		if got := new(mirror).isRelevant(tt.b); got != tt.want {
+			t.Errorf("%s: %v, want %v", tt.name, got, tt.want)
+		}
+	}
+}
+
+func TestOnlyTheAdditionOfAnOwnRouteIsIgnored(t *testing.T) {
+	route := func(kind, flags uint16, routeType byte, metric uint32) []byte {
+		b := append(message(kind, unix.RT_TABLE_MAIN, RouteProtocol), leaf(unix.RTA_PRIORITY, nl.Uint32Attr(metric))...)
+		binary.NativeEndian.PutUint32(b, uint32(len(b)))
+		binary.NativeEndian.PutUint16(b[6:], flags)
+		b[unix.SizeofNlMsghdr+7] = routeType
+		return b
+	}
+	m := new(mirror)
+	m.planned.Store(&map[routeKey]bool{{netip.MustParsePrefix("0.0.0.0/24"), RouteMetric}: true})
+	for _, tt := range []struct {
+		name string
+		b    []byte
+		want bool
+	}{
+		{"planned route", route(unix.RTM_NEWROUTE, unix.NLM_F_CREATE, unix.RTN_UNICAST, RouteMetric), false},
+		{"guard route", route(unix.RTM_NEWROUTE, unix.NLM_F_CREATE, unix.RTN_UNREACHABLE, guardMetric), false},
+		{"another metric", route(unix.RTM_NEWROUTE, unix.NLM_F_CREATE, unix.RTN_UNICAST, RouteMetric+1), true},
+		{"planned route is replaced", route(unix.RTM_NEWROUTE, unix.NLM_F_REPLACE, unix.RTN_UNICAST, RouteMetric), true},
+		{"planned route goes", route(unix.RTM_DELROUTE, 0, unix.RTN_UNICAST, RouteMetric), true},
+		{"guard route goes", route(unix.RTM_DELROUTE, 0, unix.RTN_UNREACHABLE, guardMetric), true},
+	} {
+		if got := m.isRelevant(tt.b); got != tt.want {
 			t.Errorf("%s: %v, want %v", tt.name, got, tt.want)
 		}
 	}

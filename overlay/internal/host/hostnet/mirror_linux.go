@@ -31,7 +31,8 @@ const (
 //
 // The mirror has no goroutine: each reader first brings the copy up to date. The zero value is ready. Safe for concurrent use.
 type mirror struct {
-	scope atomic.Pointer[lpm.Set] // the prefixes of Host.SetScope; nil means none
+	scope   atomic.Pointer[lpm.Set]           // the prefixes of Host.SetScope; nil means none
+	planned atomic.Pointer[map[routeKey]bool] // the routes into the overlay of the last Apply; nil means none
 
 	mu            sync.Mutex              // guards all below
 	socket        int                     // receives the notifications

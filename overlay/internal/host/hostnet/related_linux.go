@@ -20,6 +20,14 @@ const (
 	ctaExpectTuple    = 2
 )
 
+// The requests for the statistics of each CPU, with CTA_STATS_INSERT and CTA_STATS_EXP_CREATE, in the same header.
+const (
+	getEntryStats        = unix.NFNL_SUBSYS_CTNETLINK<<8 | 4
+	getExpectationStats  = unix.NFNL_SUBSYS_CTNETLINK_EXP<<8 | 3
+	ctaStatsInsert       = 8
+	ctaStatsExpectCreate = 2
+)
+
 // FollowParents extends the ACL's verdict for a connection to the connections that a conntrack helper derives from it.
 //
 // A helper reads a connection, the parent, such as the control connection of FTP. It registers an expectation for each
@@ -49,6 +57,9 @@ func (Conntrack) FollowParents(judge func(parent Connection) Verdict) error {
 // anyExpected reports whether there is an expectation or an expected entry. It does not transfer the other entries, since
 // Linux 5.15. The expectations come first, because an expectation may turn into an entry meanwhile.
 func anyExpected() (found bool, _ error) {
+	if neverExpected() { // a listing visits every bucket of the kernel's hash table, even if it transfers nothing
+		return false, nil
+	}
 	err := netfilterRequest(unix.AF_UNSPEC, getExpectations, unix.NLM_F_DUMP, nil, func([]byte) bool {
 		found = true
 		return true
@@ -60,6 +71,26 @@ func anyExpected() (found bool, _ error) {
 	filter := leaf(nl.CTA_STATUS, binary.BigEndian.AppendUint32(nil, statusExpected))
 	err = listFiltered(unix.AF_UNSPEC, filter, func(e flowEntry, _ []byte) { found = found || e.hasParent() })
 	return found, err
+}
+
+// neverExpected reports whether the statistics of this network namespace rule out an expectation and an expected entry.
+// Such an entry needs an expectation, or a program like conntrackd that inserts it (nf_conntrack_hash_check_insert in
+// net/netfilter/nf_conntrack_core.c). The kernel counts both, and never resets the counters.
+func neverExpected() bool {
+	return isZeroOnAllCPUs(getExpectationStats, ctaStatsExpectCreate) && isZeroOnAllCPUs(getEntryStats, ctaStatsInsert)
+}
+
+// isZeroOnAllCPUs reads a counter of conntrack's statistics. The result is false if the kernel does not report that counter.
+func isZeroOnAllCPUs(request int, counter uint16) bool {
+	cpus, zeros := 0, 0
+	err := netfilterRequest(unix.AF_UNSPEC, request, unix.NLM_F_DUMP, nil, func(m []byte) bool {
+		cpus++
+		if value := attribute(m[min(len(m), nl.SizeofNfgenmsg):], counter); value != nil && bigEndian(value) == 0 {
+			zeros++
+		}
+		return true
+	})
+	return err == nil && cpus > 0 && zeros == cpus
 }
 
 func (e flowEntry) hasParent() bool { return e.parent.from.Addr().IsValid() }

@@ -20,12 +20,18 @@ func (h *Host) applyRoutes(l netlink.Link, wanted []Route) error {
 	}
 	var errs []error
 	var want []netlink.Route
+	planned := make(map[routeKey]bool, len(wanted))
 	for _, r := range wanted {
 		if with, ok := facts.collides(r); ok {
 			errs = append(errs, &CollisionError{Prefix: r.Prefix, With: with})
 			continue
 		}
-		want = append(want, kernelRoute(l, r, facts.metricOf(r)))
+		metric := facts.metricOf(r)
+		want = append(want, kernelRoute(l, r, metric))
+		planned[routeKey{r.Prefix, metric}] = true
+	}
+	if h.cfg.Beside == nil { // the routes of an attached interface are among the Facts of the other Host
+		h.routes.planned.Store(&planned)
 	}
 	_, err = h.syncRoutes(have, want, addFirst) // a prefix whose metric changes is never without a route
 	return errors.Join(append(errs, err)...)

@@ -30,7 +30,7 @@ const watchPause = time.Second
 
 // Watch calls changed after every change of interfaces, addresses, routes and forwarding settings, including the changes
 // by Apply. It also calls changed as soon as it has subscribed, and after the socket has dropped notifications.
-// It ignores changes of routes that Facts does not read.
+// It ignores changes of routes that Facts does not read, and the overlay routes and guard routes that this gateway adds.
 // changed must not block; it should only schedule a new look at the state.
 //
 // Watch returns the error of ctx when ctx ends, and ErrClosed when the Host is closed. After any other error, it
@@ -111,7 +111,7 @@ func (m *mirror) isRelevant(b []byte) bool {
 		case unix.RTM_NEWROUTE, unix.RTM_DELROUTE:
 			r, inMainTable := parseRoute(message.body)
 			isRead := inMainTable && (r.protocol == RouteProtocol || m.includes(r))
-			if isRead || isPolicyDefault(message.body) {
+			if isRead && !m.isOwnAddition(message, r) || isPolicyDefault(message.body) {
 				return true
 			}
 		default:
@@ -119,6 +119,19 @@ func (m *mirror) isRelevant(b []byte) bool {
 		}
 	}
 	return false
+}
+
+// isOwnAddition reports whether a message announces a new guard route, or a new route that Apply has planned. Such a route
+// changes no Facts, and a join would otherwise compare the whole host once more for each of them.
+func (m *mirror) isOwnAddition(message netlinkMessage, r routeMessage) bool {
+	isAddition := message.kind == unix.RTM_NEWROUTE && message.flags&unix.NLM_F_REPLACE == 0
+	if !isAddition || r.protocol != RouteProtocol {
+		return false
+	}
+	planned := m.planned.Load()
+	isPlanned := planned != nil && (*planned)[r.routeKey]
+	isGuard := r.kind == unix.RTN_UNREACHABLE && r.metric >= minGuardMetric
+	return isPlanned || isGuard
 }
 
 // isPolicyDefault reports whether a struct rtmsg (rtnetlink(7)) describes a foreign default route outside of the main table.
