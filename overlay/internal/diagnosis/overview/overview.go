@@ -46,9 +46,9 @@ const (
 	maxText     = 600 // bytes in one text of a finding
 )
 
-// aboutPeers are the checks that many gateways report at once about another gateway. They do not count for HasWarnings,
-// because one failed gateway would otherwise set the flag of all those gateways.
-var aboutPeers = []check.Check{check.PeerDown, check.PeerStopped, check.SilentGateways, check.RouteConflict, check.Fork}
+// unannounced are the checks that do not count for HasWarnings. Many gateways report most of them at once about another
+// gateway, so one failure would set the flag of all those gateways. A new record of each overloaded gateway would add to the load.
+var unannounced = []check.Check{check.PeerDown, check.PeerStopped, check.SilentGateways, check.RouteConflict, check.Fork, check.Overloaded}
 
 // Config has the dependencies of a Service.
 type Config struct {
@@ -138,7 +138,7 @@ func (s *Service) Run(ctx context.Context) error {
 		}
 		sampled = time.Now()
 		reported = current
-		warns := slices.ContainsFunc(s.findings(), func(f finding.Finding) bool { return !f.Note && !slices.Contains(aboutPeers, f.Check) })
+		warns := slices.ContainsFunc(s.findings(), func(f finding.Finding) bool { return !f.Note && !slices.Contains(unannounced, f.Check) })
 		if warns == lastSample { // two successive samples agree
 			if before := s.warns.Swap(warns); before != warns {
 				s.cfg.Changed()

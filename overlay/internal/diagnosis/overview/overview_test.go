@@ -57,6 +57,11 @@ func TestIdleGatewaySamplesRarelyUntilAComponentWarns(t *testing.T) {
 		if got := samples.Load(); got != 10 {
 			t.Errorf("%d samples, want 10", got)
 		}
+		l.Report.Warn(check.Overloaded, "this gateway waits for the CPU")
+		time.Sleep(3 * samplePause)
+		if s.HasWarnings() {
+			t.Error("an overload causes a new record")
+		}
 		l.Report.Warn(check.Disk, "the disk is full")
 		time.Sleep(2 * samplePause)
 		if !s.HasWarnings() {
