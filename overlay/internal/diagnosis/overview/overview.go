@@ -138,7 +138,8 @@ func (s *Service) Run(ctx context.Context) error {
 		}
 		sampled = time.Now()
 		reported = current
-		warns := slices.ContainsFunc(s.findings(), func(f finding.Finding) bool { return !f.Note && !slices.Contains(unannounced, f.Check) })
+		isAnnounced := func(f finding.Finding) bool { return !f.Note && !slices.Contains(unannounced, f.Check) }
+		warns := slices.ContainsFunc(s.findings(), isAnnounced)
 		if warns == lastSample { // two successive samples agree
 			if before := s.warns.Swap(warns); before != warns {
 				s.cfg.Changed()
