@@ -78,7 +78,7 @@ func TestFilterThatDropsOnlyAESMakesThePairUseChaCha20(t *testing.T) {
 			inPathWorld(t, 3, func(_ *testing.T, w *pathWorld) {
 				w.holds(time.Second, "the best cipher", w.encrypts(1, 2, bestCipher()))
 				w.filter.Store(&filter{[]byte{udp.TypeTransportAES}, pairs, 0})
-				w.await(25*time.Second, "ChaCha20", w.encrypts(1, 2, core.CipherChaCha20Poly1305))
+				w.await(18*time.Second, "ChaCha20", w.encrypts(1, 2, core.CipherChaCha20Poly1305))
 				time.Sleep(6 * time.Second) // virtual
 				w.allArrive(150)
 				w.holds(time.Second, "the direct path", w.uses(false, core.PathDirect))

@@ -12,27 +12,27 @@ func (p *Port) updateCipherLocked(pe *peer) {
 	current := pe.currentBootLocked()
 	isOfThisRun := current != nil && current.boot == pe.public.Boot
 	pe.endpoint.relaysAES.Store(isOfThisRun)
-	offered := pe.public.AES && p.aes && (current == nil || !current.avoidsAES)
+	avoided := current != nil && current.avoidsAES
+	pe.avoidsAES.Store(avoided)
+	offered := pe.public.AES && p.aes && !avoided
 	pe.offersAES.Store(offered)
 	pe.endpoint.aes.Store(isOfThisRun && offered)
 }
 
 // A filter may know WireGuard's four types and drop the fifth. So each probe in dataFrame follows copies in aesFrame,
-// and its reply follows their replies. A probe or reply in dataFrame that arrives alone shows such a filter.
+// and its reply follows their replies. A reply in dataFrame that arrives alone shows such a filter in either direction.
 const (
 	aesCopies = 3           // a single copy could be lost by chance
-	aesLead   = time.Second // how long before a datagram in dataFrame its copies may arrive
+	aesLead   = time.Second // how long before a reply in dataFrame the replies to the copies may arrive
 )
 
-// noteFrame takes the frame of an authenticated probe or reply. Behind a filter of AES, it returns to WireGuard's own
-// cipher until either gateway restarts. The peer follows, because it gets no further copies.
-func (p *Port) noteFrame(pe *peer, f frame) {
-	if f == aesFrame {
-		pe.lastAESFrame.Store(time.Now().UnixNano())
-	}
-	if f != dataFrame || time.Since(time.Unix(0, pe.lastAESFrame.Load())) < aesLead {
-		return
-	}
+// showsAESFilter reports whether a reply in dataFrame has arrived alone.
+func (pe *peer) showsAESFilter() bool {
+	return pe.endpoint.aes.Load() && time.Since(time.Unix(0, pe.lastAESReply.Load())) >= aesLead
+}
+
+// avoidAES returns to WireGuard's own cipher for a peer, until either gateway restarts.
+func (p *Port) avoidAES(pe *peer) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if current := pe.currentBootLocked(); current != nil && pe.endpoint.aes.Load() {

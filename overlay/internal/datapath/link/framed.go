@@ -28,7 +28,7 @@ const (
 	unframed       frame = 0
 	handshakeFrame frame = 1 // a handshake initiation without a cookie (WireGuard paper, section 5.4.2)
 	dataFrame      frame = typeTransport
-	aesFrame       frame = udp.TypeTransportAES // see noteFrame
+	aesFrame       frame = udp.TypeTransportAES // see aesCopies
 
 	framedAt  = 4
 	framedEnd = framedAt + ProbeSize
@@ -72,7 +72,8 @@ func (p *Port) SendFramedProbe(id trust.GatewayID, to via.Path, challenge [16]by
 	} else if pe.offersAES.Load() {
 		frames = append(slices.Repeat([]frame{aesFrame}, aesCopies), dataFrame)
 	}
-	pr, endpoint := &Probe{Challenge: challenge, Boot: p.own.Boot}, p.sources.forTraffic(p.sock, to.Name())
+	pr := &Probe{Challenge: challenge, Boot: p.own.Boot, AvoidsAES: pe.avoidsAES.Load()}
+	endpoint := p.sources.forTraffic(p.sock, to.Name())
 	for _, f := range frames {
 		if err := p.sendInFrame(id, pe.sendKeys(), kindProbe, pr, f, endpoint, &p.counters.probesSent); err != nil {
 			return err

@@ -69,7 +69,7 @@ type peerBoot struct {
 	boot      trust.BootID
 	sessions  []*session
 	until     time.Time // when gossip of this boot stops being accepted; zero for the current boot
-	avoidsAES bool      // see Port.noteFrame; guarded by Port.mu
+	avoidsAES bool      // see Port.avoidAES; guarded by Port.mu
 }
 
 // SetBoot sets the current boot ID of a peer, which enables gossip in both directions. The caller has learnt the ID from

@@ -36,6 +36,8 @@ type Probe struct {
 	Observed netip.AddrPort
 	// Defect is, in a reply, what the peer has found wrong with the path: a path.Defect.
 	Defect uint8
+	// AvoidsAES is set in a framed probe whose sender has found a filter of AES-256-GCM. It has the place of Defect.
+	AvoidsAES bool
 	// WireGuard is set in a received reply. It is the peer's WireGuard key from which the reply's pair key was derived:
 	// either the current or the previous key.
 	WireGuard trust.ExchangeKey
@@ -81,6 +83,9 @@ func encodeProbe(b []byte, kind byte, pr *Probe) {
 	b[0] = kind
 	copy(b[challengeAt:], pr.Challenge[:])
 	copy(b[bootAt:], pr.Boot[:])
+	if pr.AvoidsAES {
+		b[defectAt] = 1
+	}
 	if kind != kindReply || !pr.Observed.IsValid() {
 		return
 	}
@@ -111,6 +116,7 @@ func decodeProbe(b []byte) (kind byte, pr Probe, err error) {
 	copy(pr.Boot[:], b[bootAt:])
 	switch b[0] {
 	case kindProbe:
+		pr.AvoidsAES = len(b) >= probePayload && b[defectAt] == 1
 		return kindProbe, pr, nil
 	case kindReply:
 		if len(b) >= probePayload {
@@ -241,8 +247,8 @@ func (p *Port) receiveProbe(b []byte, f frame, from conn.Endpoint) {
 		if !answer {
 			return
 		}
-		if p.noteFrame(owner.peer, f); f == aesFrame && !owner.peer.offersAES.Load() {
-			return
+		if pr.AvoidsAES {
+			p.avoidAES(owner.peer)
 		}
 		owner.peer.lastProbed.Store(time.Now().UnixNano())
 		p.sources.noteProbe(p.sock, from)
@@ -254,9 +260,10 @@ func (p *Port) receiveProbe(b []byte, f frame, from conn.Endpoint) {
 	case len(b) != ProbeSize: // a reply always has this size
 		p.counters.format.Add(1)
 	case f == aesFrame: // the prober waits for the reply in dataFrame
-		p.noteFrame(owner.peer, f)
+		owner.peer.lastAESReply.Store(time.Now().UnixNano())
+	case f == dataFrame && owner.peer.showsAESFilter():
+		p.avoidAES(owner.peer) // the prober lacks this reply, so it sends another framed probe, which tells the peer
 	default:
-		p.noteFrame(owner.peer, f)
 		pr.WireGuard = keys.peerWireGuard
 		p.receiveReply(owner, pr, from)
 	}
