@@ -57,16 +57,21 @@ func exitCounterChains(link string, d Desired) (chains []chainRules) {
 	if len(matches) == 0 {
 		return nil
 	}
-	add := func(name string, hook *nftables.ChainHook, priority nftables.ChainPriority) {
+	add := func(name, first string, hook *nftables.ChainHook, priority nftables.ChainPriority) {
 		base := chainRules{chain: baseChain(name+"-hook", hook, priority)}
 		for _, match := range matches {
-			base.rules = append(base.rules, slices.Concat(match, jumpTo(name)))
+			base.rules = append(base.rules, slices.Concat(match, jumpTo(first)))
 		}
 		chains = append(chains, base, exitCounters(name, d.notInternet(), field).chainRules)
 	}
-	add(exitOffered, firstHook, *nftables.ChainPriorityMangle+1)
-	add(exitPassed, nftables.ChainHookPostrouting, afterAll)
-	return chains
+	expected := chainRules{chain: &nftables.Chain{Name: "exit-expected"}}
+	for _, p := range d.ExitClient.Attached {
+		expected.rules = append(expected.rules, slices.Concat(matchAddress(p, destination), withVerdict(expr.VerdictReturn)))
+	}
+	expected.rules = append(expected.rules, jumpTo(exitOffered))
+	add(exitOffered, expected.chain.Name, firstHook, *nftables.ChainPriorityMangle+1)
+	add(exitPassed, exitPassed, nftables.ChainHookPostrouting, afterAll)
+	return append(chains, expected)
 }
 
 // ExitTransit returns Offered and Passed of the IPv4 and IPv6 packets that exitCounters counts. They are zero without

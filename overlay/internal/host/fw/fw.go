@@ -158,6 +158,9 @@ type ExitClient struct {
 	Uplinks []string       // the uplinks, except those that are a LAN too
 	Senders []netip.Prefix // the sources whose connections to the internet use the exit node
 	Local   []netip.Prefix // the destinations that are not the internet
+	// Attached are the prefixes of attached peers. They have no route while their peer is away, so Firewall.ExitTransit
+	// does not expect their replies to pass.
+	Attached []netip.Prefix
 }
 
 // KillSwitch keeps forwarded packets that should use an exit node from reaching the internet directly. It rejects such

@@ -107,3 +107,27 @@ func TestTransitCountsTestPacketsApartAndDropsThem(t *testing.T) {
 		}
 	}
 }
+
+func TestReplyForAnAbsentPeerDoesNotCountAsDropped(t *testing.T) {
+	if !isolated(t) {
+		return
+	}
+	lan, far := newWorld(t)
+	sh(t, "ip route add unreachable 10.66.0.0/24")
+	far.sh(t, "ip route replace 10.66.0.0/24 via 192.168.20.1")
+	f := mustOpen(t, "pm0")
+	p := netip.MustParsePrefix
+	mustApply(t, f, Desired{ExitClient: ExitClient{
+		Enabled: true, Local: []netip.Prefix{p("192.168.10.0/24")}, Attached: []netip.Prefix{p("10.66.0.0/24")},
+	}})
+	if _, err := mustDialUDP(t, far, "192.168.20.2:80", "10.66.0.7:1000").Write([]byte{1}); err != nil {
+		t.Fatal(err)
+	}
+	server, client := mustDialUDP(t, far, "192.168.20.2:81", "192.168.10.2:1000"), mustDialUDP(t, lan, "192.168.10.2:1000", "192.168.20.2:81")
+	if !arrives(t, server, client, true) {
+		t.Fatal("the reply does not reach the LAN")
+	}
+	if got, want := f.ExitTransit()[0], (Direction{Offered: 1, Passed: 1}); got != want {
+		t.Errorf("got %+v, want %+v", got, want)
+	}
+}

@@ -21,7 +21,7 @@ import (
 
 // exitRules returns what the nftables table needs for exits. client is set at a gateway that uses an exit node, and exit is
 // set at a gateway that offers an exit. onHost are the facts without the mapping.
-func (h *kernel) exitRules(want State, onHost hostnet.Facts) (exit fw.Exit, client fw.ExitClient) {
+func (h *kernel) exitRules(want State, onHost hostnet.Facts, inSite siteRoutes) (exit fw.Exit, client fw.ExitClient) {
 	client.Enabled = len(want.Site.ExitNodes) > 0
 	usesOrOffersExit := client.Enabled || want.Site.Self.Exit != 0
 	if !usesOrOffersExit {
@@ -34,6 +34,7 @@ func (h *kernel) exitRules(want State, onHost hostnet.Facts) (exit fw.Exit, clie
 		routing := h.exitRouting(want, onHost)
 		client.Senders = senderPrefixes(routing.Senders)
 		client.Local = cidr.Normalize(slices.Concat(site.Private, routing.Except))
+		client.Attached = inSite.unreachable
 		isLAN := func(link string) bool { return slices.Contains(lans.Forward, link) }
 		client.Uplinks = slices.DeleteFunc(hostnet.Links(onHost.Uplinks()), isLAN)
 		return exit, client

@@ -43,7 +43,7 @@ func (h *kernel) firewallRules(want State, onHost hostnet.Facts) fw.Desired {
 			rules.Unmapped = append(rules.Unmapped, entry.Mesh)
 		}
 	}
-	rules.Exit, rules.ExitClient = h.exitRules(want, onHost)
+	rules.Exit, rules.ExitClient = h.exitRules(want, onHost, inSite)
 	rules.MeshOnly4 = h.meshOnly(attached, onHost, everywhere[0])
 	rules.MeshOnly6 = h.meshOnly(attached, onHost, everywhere[1])
 	rules.Addresses = hostAddresses(onHost)
