@@ -35,6 +35,7 @@ type finding struct {
 	class                    string // findings of one invariant and class probably have one cause, and are reported once
 	step                     string
 	probe                    *probe // nil if the finding is not about a flow
+	wasForbidden             bool   // a packet of the flow has arrived, although the flow was stopped before
 }
 
 // result is the outcome of a scenario.
@@ -54,6 +55,7 @@ type run struct {
 	daemons  []*daemon // the first is the hub's gateway
 	traffic  *traffic
 	nextHop  map[int]*atomic.Int32 // for each site, the index of the gateway through which its LAN sends
+	moves    map[int]int           // for each site, how many failovers hasFailedOver has seen in the logs
 	control  *http.Transport
 	slowest  time.Duration
 	cleanup  []func()
@@ -61,7 +63,7 @@ type run struct {
 
 // execute runs a scenario up to its first failure. An error is a failure of the laboratory.
 func execute(ctx context.Context, s settings, sc scenario.Scenario) (res result, err error) {
-	r := &run{settings: s, scenario: sc, model: model.New(sc), nextHop: make(map[int]*atomic.Int32)}
+	r := &run{settings: s, scenario: sc, model: model.New(sc), nextHop: make(map[int]*atomic.Int32), moves: make(map[int]int)}
 	r.traffic = newTraffic(sc, r.dnsServer)
 	r.control = &http.Transport{DialContext: dialControl}
 	r.lab, err = meshlab.Start(ctx, topology(sc, r.traffic), s.meshd)
@@ -190,7 +192,7 @@ func (r *run) step(ctx context.Context, step scenario.Step, verdicts map[model.R
 	case err != nil:
 		return []finding{{invariant: "operation", subject: string(step.Op), text: err.Error()}}
 	case step.Preparatory:
-		return nil
+		return r.violated()
 	}
 	for _, p := range r.traffic.active() {
 		verdicts[p.want]++
@@ -272,14 +274,14 @@ func (r *run) settle(ctx context.Context, step scenario.Step) []finding {
 			if open = r.checkClaims(ctx, step); open == nil {
 				r.traffic.enforce(r.model)
 				r.round(ctx, r.traffic.selected(func(p *probe) bool { return p.affected && p.want.Verdict != model.Must }), resend, false)
-				return r.traffic.violated()
+				return r.violated()
 			}
 			// The source address may have changed since the last payload.
 			wrong = slices.DeleteFunc(r.traffic.active(), func(p *probe) bool {
 				return !slices.ContainsFunc(open, func(f finding) bool { return f.invariant == "source" && f.probe == p })
 			})
 		}
-		if final = append(final, r.traffic.violated()...); final != nil {
+		if final = append(final, r.violated()...); final != nil {
 			return final
 		}
 		if slices.ContainsFunc(wrong, func(p *probe) bool { return p.want.Verdict == model.MustNot }) {

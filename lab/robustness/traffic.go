@@ -203,7 +203,9 @@ func (t *traffic) received(at string, from netip.AddrPort, data []byte, reply fu
 		if at != p.To.Name {
 			t.violations = append(t.violations, p.finding("packets", "arrived at "+at))
 		} else if p.forbiddenFrom != 0 && round >= p.forbiddenFrom {
-			t.violations = append(t.violations, p.finding("packets", fmt.Sprintf("arrived %d rounds after it was sent, although it was stopped before", t.round-round)))
+			f := p.finding("packets", fmt.Sprintf("arrived %d rounds after it was sent, although it was stopped before", t.round-round))
+			f.wasForbidden = true
+			t.violations = append(t.violations, f)
 		}
 	})
 	reply(data)

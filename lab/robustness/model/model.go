@@ -301,6 +301,10 @@ func (m *Model) Health(gateway string) (plain, withPrefix Verdict) {
 	if !d.runsLastRelease() && m.missesMember(d) { // The last release is content with one other site.
 		plain = MustNot
 	}
+	// The last release blames a firewall for the exit's replies to an attached peer that is away.
+	if s := m.sites[d.Site.N]; d.runsLastRelease() && d.Site.Has(scenario.ViaExit) && (s.phoneLost || s.clientRevoked) {
+		return Either, Either
+	}
 	return plain, withPrefix
 }
 

@@ -123,13 +123,13 @@ func (m *Model) DependsOnGateway(f scenario.Flow) bool {
 	}
 	// A gateway that starts, or that loses or regains its uplink, may for a moment reach only the standby of the other site.
 	if m.last.Op.Is(scenario.Cut, scenario.Heal, scenario.Start, scenario.Restart, scenario.Restore, scenario.JoinSite, scenario.Upgrade, scenario.ApplyAndKill) {
-		return m.pairDisagrees(f, f.From.Site) || m.pairDisagrees(f, f.To.Site)
+		return m.PairDisagrees(f, f.From.Site) || m.PairDisagrees(f, f.To.Site)
 	}
-	return m.pairDisagrees(f, s)
+	return m.PairDisagrees(f, s)
 }
 
-// pairDisagrees reports whether the site has a running standby with another verdict on the flow than the active gateway.
-func (m *Model) pairDisagrees(f scenario.Flow, s scenario.Site) bool {
+// PairDisagrees reports whether the site has a running standby with another verdict on the flow than the active gateway.
+func (m *Model) PairDisagrees(f scenario.Flow, s scenario.Site) bool {
 	return m.paired(s) && slices.ContainsFunc(s.Gateways(), func(name string) bool {
 		other := *m
 		other.standIn = m.daemons[name]
