@@ -61,7 +61,8 @@ const (
 // kube-proxy itself limits NodePorts to the node's address.
 //
 // The chain first accepts replies, and connections from the node itself, from its pods and from the mesh. It then drops
-// other connections to pods and Services, and to each listener of Kubernetes that is not in f.Exposed.
+// other connections to pods, Services and the node's mesh address, and to each listener of Kubernetes that is not
+// in f.Exposed.
 //
 // ownCNI says that the node has this package's pod network, so that all pods are behind Bridge. With another pod network,
 // the chain accepts every connection to the node's mesh address or to a Service, and only closes the listeners.
@@ -83,6 +84,8 @@ func (f Filter) chain(ownCNI bool) string {
 		fromMesh := fmt.Sprintf(" iifname %q accept", cmp.Or(f.Interface, defaultInterface))
 		rules = append(rules, toPods+fromMesh, toCluster+fromMesh)
 		rules = append(rules, toPods+" drop", toCluster+" ct status dnat drop")
+		// The lookup spares an address that the node also has on the interface of the packet.
+		rules = append(rules, fmt.Sprintf("%s daddr %s fib daddr . iif type != local drop", family, f.Address))
 	} else { // neither the interfaces nor the addresses of the pods are known
 		rules = append(rules, toCluster+" accept")
 	}

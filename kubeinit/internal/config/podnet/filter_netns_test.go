@@ -52,7 +52,7 @@ func TestNeighbourReachesOnlyWhatIsExposed(t *testing.T) {
 			for _, address := range []string{"203.0.113.1", "2001:db8::1", "10.77.0.1"} {
 				for port, l := range ports {
 					targets = append(targets, address+"/"+port)
-					if l == "" || exposed.Has(l) {
+					if address != "10.77.0.1" && (l == "" || exposed.Has(l)) {
 						want = append(want, address+"/"+port)
 					}
 				}
