@@ -48,7 +48,7 @@ func (u *Upgrade) Run(ctx context.Context, c Console) error {
 		r, began, err := s.planAndApply(ctx, e, b.steps, func(p phase.Plan) error {
 			if p.Changes() > 0 {
 				agreed = true
-				s.warn("will be lost: the emptyDir volumes of drained pods, the copies of etcd's data from upgrades " +
+				s.warn("will be lost: the emptyDir volumes of drained pods, the upgrade's copies of etcd's data " +
 					"and, with --lose-pods, the pods without a controller")
 			}
 			return u.confirmPlan(s, p, "kubeinit upgrade --yes; --dry-run shows what it would change")
@@ -59,7 +59,7 @@ func (u *Upgrade) Run(ctx context.Context, c Console) error {
 		if err != nil {
 			return err
 		}
-		s.finishUpgrade(ctx, agreed)
+		s.finishUpgrade(ctx, "v"+b.decisions.Versions.Kubernetes, agreed)
 		return nil
 	})
 }
@@ -67,7 +67,7 @@ func (u *Upgrade) Run(ctx context.Context, c Console) error {
 // finishUpgrade saves a backup of a cluster whose upgrade is verified. A restore of an earlier backup would be refused, because
 // no kubelet may be newer than the restored API servers. Only with that backup and with the user's consent does finishUpgrade
 // delete the copies of etcd's data. A failure is only a warning, because the cluster is upgraded.
-func (s *session) finishUpgrade(ctx context.Context, agreed bool) {
+func (s *session) finishUpgrade(ctx context.Context, tag string, agreed bool) {
 	const retry = "run kubeinit upgrade --yes again"
 	file, err := s.saveAutomaticBackup(ctx)
 	if err != nil {
@@ -80,8 +80,12 @@ func (s *session) finishUpgrade(ctx context.Context, agreed bool) {
 		if s.skipped[h.Name()] {
 			continue
 		}
-		if err := upgrade.DeleteCopies(ctx, h); err != nil {
+		others, err := upgrade.DeleteCopies(ctx, h, tag)
+		if err != nil {
 			s.warn(fmt.Sprintf("%s keeps copies of etcd's data, with old Secrets; %s: %v", h.Name(), retry, err))
+		}
+		for _, dir := range others {
+			s.warn(fmt.Sprintf("%s keeps %s, which is not of this upgrade and has old Secrets; delete it if nobody needs it", h.Name(), dir))
 		}
 	}
 }

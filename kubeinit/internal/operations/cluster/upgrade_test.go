@@ -173,5 +173,5 @@ func TestCopiesOfEtcdStayIfTheUpgradeHasNoBackup(t *testing.T) {
 		})
 	}
 	s, _ := on.session(Consent{})
-	s.finishUpgrade(t.Context(), true) // the fake hosts cannot save a backup
+	s.finishUpgrade(t.Context(), "v1.36.1", true) // the fake hosts cannot save a backup
 }

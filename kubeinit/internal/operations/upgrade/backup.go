@@ -26,10 +26,10 @@ type etcdBackup struct {
 	node    *inventory.Host
 }
 
-// file returns the path of the snapshot, which contains the target version.
-func (e *etcdBackup) file() string {
-	return path.Join(BackupDir, "before-"+e.cluster.Version.Tag()+".db")
-}
+// snapshotFile returns the path of the snapshot from before the upgrade to a version.
+func snapshotFile(tag string) string { return path.Join(BackupDir, "before-"+tag+".db") }
+
+func (e *etcdBackup) file() string { return snapshotFile(e.cluster.Version.Tag()) }
 
 // String is the title of the step.
 func (e *etcdBackup) String() string { return "etcd snapshot" }

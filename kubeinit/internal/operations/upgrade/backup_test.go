@@ -11,6 +11,7 @@ import (
 	"strings"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
@@ -113,10 +114,10 @@ func TestSnapshotIsKeptWhileKubeadmOfAnInterruptedRunUpgrades(t *testing.T) {
 }
 
 // The script runs with the real shell, and a second time when nothing is left.
-func TestOnlyCopiesOfEtcdAreDeleted(t *testing.T) {
+func TestOnlyOurCopiesOfEtcdAreDeleted(t *testing.T) {
 	dir := t.TempDir()
 	stays := map[string]bool{
-		"it's tmp/kubeadm-backup-etcd-2026-01-02-03-04-05/etcd/member/snap/db": false,
+		"it's tmp/kubeadm-backup-etcd-2026-01-02-03-04-05/etcd/member/snap/db": true,
 		"it's tmp/kubeadm-backup-etcd-2027-01-02-03-04-05/etcd/member/snap/db": false,
 		"it's tmp/kubeadm-backup-manifests-2027-01-02-03-04-05/etcd.yaml":      true,
 		"etcd/before-v1.34.4.db": false,
@@ -128,9 +129,14 @@ func TestOnlyCopiesOfEtcdAreDeleted(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	args := deleteCopies(filepath.Join(dir, "it's tmp"), filepath.Join(dir, "etcd"))
+	byHand, snapshot := filepath.Join(dir, "it's tmp/kubeadm-backup-etcd-2026-01-02-03-04-05"), filepath.Join(dir, "etcd/before-v1.34.4.db")
+	lastYear, lastHour := time.Now().AddDate(-1, 0, 0), time.Now().Add(-time.Hour)
+	if err := errors.Join(os.Chtimes(byHand, lastYear, lastYear), os.Chtimes(snapshot, lastHour, lastHour)); err != nil {
+		t.Fatal(err)
+	}
+	args := deleteCopies(filepath.Join(dir, "it's tmp"), snapshot)
 	for range 2 {
-		if out, err := exec.CommandContext(t.Context(), args[0], args[1:]...).CombinedOutput(); err != nil {
+		if out, err := exec.CommandContext(t.Context(), args[0], args[1:]...).CombinedOutput(); err != nil || string(out) != byHand+"\n" {
 			t.Errorf("%v: %s", err, out)
 		}
 	}
