@@ -6,6 +6,7 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -142,8 +143,14 @@ func (c *cluster) gatewaySnapshots() map[string]string {
 	if err != nil {
 		c.t.Fatal(err)
 	}
+	for name := range s {
+		s[name] = tablesOfMeshd.ReplaceAllString(s[name], "")
+	}
 	return s
 }
+
+// tablesOfMeshd matches the nftables tables of a gateway. Their rules follow the grants, which reset does not revoke.
+var tablesOfMeshd = regexp.MustCompile(`(?ms)^table inet planetmesh-.*?^}\n`)
 
 func (c *cluster) powerOff(host string) {
 	c.t.Helper()
@@ -225,6 +232,6 @@ func (c *cluster) resetAndAssertClean() {
 // meshd keeps the routes and the address of a granted prefix. Routes to nodes use the LAN interface, and must be
 // removed.
 func belongsToGrant(line string) bool {
-	return strings.Contains(line, ` comment "planetmesh `) || strings.Contains(line, " proto 109 ") && !strings.Contains(line, " dev eth") ||
+	return strings.Contains(line, " proto 109 ") && !strings.Contains(line, " dev eth") ||
 		strings.Contains(line, " addresses: pm0 ") || strings.Contains(line, " dev pm0 table 255 ")
 }

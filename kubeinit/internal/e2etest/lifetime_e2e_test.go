@@ -204,7 +204,7 @@ func restoresALostControlPlane(t *testing.T, c *cluster) {
 		t.Fatal(err)
 	}
 	t.Log(c.mustKubeinit("restore", "--from", "planet.age", "--yes"))
-	if got := strings.TrimSpace(c.on("node01", "meshd issuer list")); got != "master01" {
+	if got, _, _ := strings.Cut(c.on("node01", "meshd issuer list"), ";"); got != "master01" { // a hint follows
 		t.Errorf("the issuers are %s, want master01", got)
 	}
 	c.on("node01", "test ! -e /var/lib/meshd/authority.key; test ! -e /var/lib/meshd/issuer.key")
