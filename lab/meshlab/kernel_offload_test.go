@@ -5,6 +5,7 @@ package meshlab_test
 import (
 	"fmt"
 	"net"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -69,17 +70,28 @@ func TestKernelOffloadedFlowEndsWithTheRuleThatDeniesIt(t *testing.T) {
 			return lab.Shell(ctx, "gw20", "conntrack -L -p udp --dport 514 | grep OFFLOAD")
 		}))
 	}
-	deny := func(port int) {
-		t.Helper()
+	deny := func(port int) error {
 		must(lab.Shell(ctx, "gw10", fmt.Sprintf("echo deny from any to any udp %d >policy", port)))
 		_, err := lab.Meshd(ctx, "gw10", "policy", "set", "policy", "--yes")
-		must(err)
+		return err
 	}
 	awaitOffloaded()
-	deny(514)
+	must(deny(514))
 	if n := exchange(); n > 0 {
 		t.Errorf("%d datagrams of the denied flow have arrived", n)
 	}
-	deny(515)
+	must(deny(515))
 	awaitOffloaded()
+
+	// Without this module, a gateway cannot end the flow, and the command must not report success.
+	const findModule = "module=$(grep nf_conntrack_netlink /modules) && "
+	must(lab.Shell(ctx, "gw20", findModule+"mv $module $module.off && rmmod nf_conntrack_netlink"))
+	if err := deny(514); err == nil || !strings.Contains(err.Error(), "pass there: gw20") {
+		t.Errorf("policy set without nf_conntrack_netlink: %v", err)
+	}
+	must(lab.Shell(ctx, "gw20", findModule+"mv $module.off $module && insmod $module"))
+	must(meshlab.Await(ctx, func() error { return deny(514) }))
+	if n := exchange(); n > 0 {
+		t.Errorf("%d datagrams of the denied flow have arrived after the module was loaded", n)
+	}
 }

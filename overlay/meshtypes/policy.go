@@ -21,7 +21,8 @@ type Policy struct {
 	Pending bool `json:"pending,omitempty"`
 	// Installing are the gateways of Behind that have Text, and have not installed its rules yet.
 	Installing []string `json:"installing,omitempty"`
-	// Unenforced are the gateways that forward packets without the deny rules of Text, because their nftables rules do not load.
+	// Unenforced are the gateways that forward packets without the deny rules of Text: their nftables rules do not load,
+	// or they cannot end offloaded flows.
 	Unenforced []string `json:"unenforced,omitempty"`
 
 	// Sites has the organisation to which each site name in an allow rule is bound. The rule does not follow the name to

@@ -192,8 +192,7 @@ func (c *Reconciler) restrictFirst(ctx context.Context, want engine.Desired, hos
 		stack.SetFilter(host.Filter)
 	}
 	if len(engine.Diff(common, want)) > 0 { // if the device gains nothing, the host's rules can wait for Host.Apply
-		c.cfg.Host.Prepare(host)
-		if err := c.cfg.Host.Unenforced(); err != nil {
+		if err := c.cfg.Host.Prepare(host); err != nil {
 			return fmt.Errorf("the device gets no new prefixes without their rules: %w", err)
 		}
 	}

@@ -39,14 +39,15 @@ type failingHost struct {
 	installed func(router.State) // is called by Prepare and Apply; may be nil
 }
 
-func (h *failingHost) Prepare(want router.State) {
+func (h *failingHost) Prepare(want router.State) error {
 	if h.installed != nil {
 		h.installed(want)
 	}
+	return h.Unenforced()
 }
 
 func (h *failingHost) Apply(_ context.Context, want router.State) error {
-	h.Prepare(want)
+	_ = h.Prepare(want) // err is the result
 	h.got = want
 	return h.err
 }

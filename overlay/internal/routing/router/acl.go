@@ -2,9 +2,11 @@ package router
 
 import (
 	"cmp"
+	"errors"
 	"net/netip"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
@@ -15,17 +17,24 @@ import (
 
 // Prepare implements Host. It does nothing before the first Apply, because until then the interface forwards nothing, or the
 // rules of the last run apply.
-func (h *kernel) Prepare(want State) {
-	if h.applied.Load() == nil {
-		return
+func (h *kernel) Prepare(want State) error {
+	if h.applied.Load() != nil {
+		want = h.withInherited(want)
+		h.addUnreachable(want.Held())
+		h.fw.applyKeepingAttached(h.firewallRules(want, h.Facts()))
 	}
-	want = h.withInherited(want)
-	h.addUnreachable(want.Held())
-	h.fw.applyKeepingAttached(h.firewallRules(want, h.Facts()))
+	return h.fw.unenforced()
 }
 
+var errStillOffloaded = errors.New("the offloaded flows that the ACL denies cannot be ended")
+
 // Unenforced implements Host.
-func (h *kernel) Unenforced() error { return h.fw.unenforced() }
+func (h *kernel) Unenforced() error {
+	if h.denied.areOffloaded.Load() {
+		return errStillOffloaded
+	}
+	return h.fw.unenforced()
+}
 
 func (h *kernel) CountHits() error {
 	return h.fw.table.CountHits()
@@ -58,7 +67,8 @@ type deniedFlows struct {
 	want         *State     // the state with the ACL in force; nil before the first Apply
 	filter       policy.Filter
 	hasFlowtable bool
-	unmarked     bool // the result of the last StopDenied
+	unmarked     bool        // the result of the last StopDenied
+	areOffloaded atomic.Bool // StopDenied has failed, so a flowtable may still forward denied flows
 }
 
 // stopDenied ends the denied connections that a flowtable forwards, after a change of the ACL or a new flowtable.
@@ -67,7 +77,8 @@ func (h *kernel) stopDenied() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	hasFlowtable := h.fw.table.HasFlowtable()
-	if d.want == nil || d.want.Filter.Equal(d.filter) && hasFlowtable == d.hasFlowtable {
+	isDone := d.want == nil || d.want.Filter.Equal(d.filter) && hasFlowtable == d.hasFlowtable
+	if isDone && !d.areOffloaded.Load() {
 		return
 	}
 	var err error
@@ -80,6 +91,9 @@ func (h *kernel) stopDenied() {
 	}
 	h.cfg.Report.Scope("flowtable").WarnIf(check.FirewallConnections,
 		"offloaded flows may outlast a deny rule; load the module nf_conntrack_netlink", err)
+	if failed := err != nil; d.areOffloaded.Swap(failed) != failed {
+		h.cfg.Listener.AnnouncementChanged()
+	}
 	if err == nil {
 		d.filter = d.want.Filter
 		d.hasFlowtable = hasFlowtable

@@ -58,7 +58,8 @@ type Host interface {
 	// SetKernelPort sets the listen port of the kernel's WireGuard device, which is opened after the host.
 	SetKernelPort(port uint16)
 	// Prepare installs the nftables rules and the unreachable routes of a state, before the device gets its new prefixes.
-	Prepare(want State)
+	// It returns why the rules are not in the kernel.
+	Prepare(want State) error
 	// Unenforced says why this host does not enforce an ACL, or returns nil.
 	Unenforced() error
 	// CountHits reads the counters of the ACL's rules, and reports the new hits to the Observer of the ACL.

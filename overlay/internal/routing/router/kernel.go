@@ -226,8 +226,7 @@ func (h *kernel) Apply(ctx context.Context, want State) error {
 func (h *kernel) apply(ctx context.Context, want State) error {
 	if h.changes.begin() {
 		if err := h.refresh(); err != nil {
-			h.Prepare(want) // the ACL does not wait for new facts
-			return err
+			return errors.Join(err, h.Prepare(want)) // the ACL does not wait for new facts
 		}
 	}
 	attached := want.Site.Attachments
@@ -237,8 +236,7 @@ func (h *kernel) apply(ctx context.Context, want State) error {
 	errs := []error{h.attached.apply(ctx, attached, h.LANAddresses(want.Announced), want.Exported, h.Facts().IPv6)}
 	if len(attached) > 0 { // announced prefixes may lie behind the interfaces that were just configured
 		if err := h.refresh(); err != nil {
-			h.Prepare(want)
-			return errors.Join(append(errs, err)...)
+			return errors.Join(append(errs, err, h.Prepare(want))...)
 		}
 	}
 

@@ -95,7 +95,7 @@ func TestPrepareAddsUnreachableRoutesAndKeepsTheOthers(t *testing.T) {
 		want.Held = func() []netip.Prefix { return prefixes("10.2.0.0/24") }
 		err := h.Apply(t.Context(), want)
 		want.Held = func() []netip.Prefix { return prefixes("10.3.0.0/24") }
-		h.Prepare(want)
+		err = errors.Join(err, h.Prepare(want))
 		for addr, want := range map[string]bool{"10.2.0.5": false, "10.3.0.5": false, "10.4.0.5": true} {
 			if got := followsDefaultRoute(addr); got != want {
 				t.Errorf("%s follows the default route: %v, want %v", addr, got, want)
@@ -360,7 +360,7 @@ func TestFlowToALeafIsStoppedBeforeTheDeviceHasTheLeaf(t *testing.T) {
 			err := h.Apply(t.Context(), want)
 			check("before the lookup", 0)
 			want.Filter = policy.At(self, rules, []policy.Member{leaf})
-			h.Prepare(want)
+			err = errors.Join(err, h.Prepare(want))
 			check("after the lookup", 53)
 			return err
 		})

@@ -57,7 +57,7 @@ func (*unmanaged) Refresh([]netip.Prefix) error                           { retu
 func (*unmanaged) Check()                                                 {}
 func (*unmanaged) WithdrawOwnAddresses()                                  {}
 func (*unmanaged) SetKernelPort(uint16)                                   {}
-func (*unmanaged) Prepare(State)                                          {}
+func (*unmanaged) Prepare(State) error                                    { return nil }
 func (*unmanaged) Unenforced() error                                      { return nil }
 func (*unmanaged) SetUplinks(map[netip.Addr]hostnet.BypassRoute)          {}
 func (*unmanaged) Apply(context.Context, State) error                     { return nil }
