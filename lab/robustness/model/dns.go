@@ -85,7 +85,26 @@ func (m *Model) serves(d *daemon, f scenario.Flow) Result {
 		func(to netip.Prefix) bool { return m.announced(f.To) && slices.ContainsFunc(f.To.Mesh[:], to.Contains) })
 	possible := allowsAny(func(r *rule) bool { return r.namesMember(p.from) || r.overlaps(f.From.Site) },
 		func(to netip.Prefix) bool { return slices.ContainsFunc(f.To.Site.Ranges(), to.Overlaps) })
+	// Before a local denial, a local allow rule counts only with the connections that the document allows too.
+	isClosedLocally := slices.ContainsFunc(d.local, func(r *rule) bool {
+		return !r.allow && r.deniesMember(p.from) && slices.ContainsFunc(r.to, wholeSite)
+	})
+	if isClosedLocally && p.from.org != p.to.org {
+		certain = certain && m.allowsSomePort(f)
+	}
 	return queryResult(certain, possible)
+}
+
+// allowsSomePort reports whether the ACL allows TCP or UDP between the ends of a flow, at one of the ports of the scenarios.
+func (m *Model) allowsSomePort(f scenario.Flow) bool {
+	for _, f.Protocol = range []string{scenario.TCP, scenario.UDP} {
+		for _, f.Port = range scenario.Ports {
+			if m.announced(f.From) && m.allows(f, inbound) {
+				return true
+			}
+		}
+	}
+	return false
 }
 
 // exitResolves says whether the exit answers. It answers a member that may open some TCP or UDP connection to the internet.
@@ -101,13 +120,7 @@ func (m *Model) exitResolves(f scenario.Flow) Result {
 		fromMember := r.namesMember(p.from) || r.overlaps(f.From.Site)
 		return r.scope == inbound && (r.hasProtocol(scenario.TCP) || r.hasProtocol(scenario.UDP)) && (includesInternet || public) && fromMember
 	})
-	certain := false
-	for _, f.Protocol = range []string{scenario.TCP, scenario.UDP} {
-		for _, f.Port = range scenario.Ports {
-			certain = certain || m.announced(f.From) && m.allows(f, inbound)
-		}
-	}
-	return queryResult(certain, possible)
+	return queryResult(m.allowsSomePort(f), possible)
 }
 
 func queryResult(certain, possible bool) Result {
