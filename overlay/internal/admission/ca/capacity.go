@@ -32,7 +32,7 @@ func (i *Issuer) Limits(now time.Time) []Limit {
 // gateway that rotates its keys.
 func (i *Issuer) limitsLocked(now time.Time) []Limit {
 	l := i.ledger
-	open := len(l.openTickets(now))
+	open := l.countOpenTickets(now)
 	revocations := open
 	running := open
 	for _, m := range l.members.rows {

@@ -134,8 +134,8 @@ func TestLedgerIsReplicatedInPagesAndThenOnlyItsChanges(t *testing.T) {
 	}
 	f.mustTicket("two", "10.2.0.0/16")
 	cursor, _, bytes := pull(other, f.Issuer, cursor)
-	if bytes > 1000 || len(other.ledger.openTickets(f.now)) != 1 {
-		t.Errorf("one ticket took %d bytes; open tickets: %v", bytes, other.ledger.openTickets(f.now))
+	if bytes > 1000 || other.ledger.countOpenTickets(f.now) != 1 {
+		t.Errorf("one ticket took %d bytes; open tickets: %v", bytes, other.ledger.countOpenTickets(f.now))
 	}
 	f.restart()
 	if _, again, _ := pull(other, f.Issuer, cursor); again < pages {

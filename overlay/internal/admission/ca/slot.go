@@ -94,9 +94,9 @@ func (i *Issuer) freeSlotsLocked(id string, t *ledgerTicket, now time.Time) iter
 			markTaken(c.Gateway, c.Prefixes()...)
 		}
 	}
-	for _, other := range l.openTickets(now) {
+	for otherID, other := range l.openTickets(now) {
 		// Only a single-use ticket without a pool reserves one particular name and its prefixes.
-		if other.ID != id && other.Uses == 0 && !other.Pooled {
+		if otherID != id && other.Uses == 0 && !other.Pooled {
 			markTaken(other.Gateway, other.Prefixes...)
 		}
 	}

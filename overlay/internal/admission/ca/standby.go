@@ -11,7 +11,6 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
-	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // The issuer that has made a ticket is its owner. For a reusable ephemeral ticket, the other issuers of the
@@ -94,8 +93,15 @@ func (i *Issuer) redeemsLocked(t *ledgerTicket) bool {
 func (l *ledger) lacksSuccessor(t *ledgerTicket, now time.Time) bool {
 	usable := t.Redeemed.IsZero() && !t.Cancelled && !now.After(t.Expiry)
 	inUse := t.hasStandbys() && t.Joins > 0 && usable
-	replaces := func(other meshtypes.TicketStatus) bool { return other.Site == t.Site && other.Uses != 0 }
-	return inUse && !l.open(t, now) && !slices.ContainsFunc(l.openTickets(now), replaces)
+	if !inUse || l.open(t, now) {
+		return false
+	}
+	for _, other := range l.openTickets(now) {
+		if other.Site == t.Site && other.Uses != 0 {
+			return false
+		}
+	}
+	return true
 }
 
 func (t *ledgerTicket) hasStandbys() bool { return t.Ephemeral && t.Reusable() }
