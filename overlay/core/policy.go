@@ -89,6 +89,12 @@ func (t *Trust) TryPolicy(file, text string, f Flow) (Verdict, error) {
 	return t.m.acl.Try(file, text, f)
 }
 
+// SpareRules returns how many further rules fit into an ACL with the default deny. It is negative for an ACL that is too long.
+func SpareRules(acl string) int {
+	rules, _ := policy.Parse("", acl) // CheckPolicy reports the syntax errors
+	return policy.MaxRules - policy.DefaultRules - len(rules)
+}
+
 // PolicyBoundaries returns the addresses at which the verdict of an ACL for a port may change. For each prefix in routes
 // or in a rule for that port, these are the first address of the prefix and the first address after the prefix. A text
 // with syntax errors contributes no addresses.

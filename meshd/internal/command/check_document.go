@@ -3,6 +3,7 @@ package command
 import (
 	"context"
 	"errors"
+	"fmt"
 	"net/netip"
 	"slices"
 	"strings"
@@ -52,6 +53,13 @@ func documentSteps(s ctl.Status, p core.Policy, resolvers []string) (steps []str
 	if len(others) > 0 && s.Self.Issuer && s.Self.Organisation != "" {
 		steps = append(steps, "only the founder's issuers know the ranges of their pools, so the document imports the present members "+
 			"of such a pool; add its range to imports")
+	}
+	organisations := make(map[string]bool) // the upgrade adds a rule for each
+	for _, peer := range others {
+		organisations[peer.Organisation] = true
+	}
+	if excess := len(organisations) - core.SpareRules(p.Text); s.Self.Issuer && !p.DefaultDeny && excess > 0 {
+		steps = append(steps, fmt.Sprintf("the ACL has no room for the rules that close the organisation; shorten it by %d", excess))
 	}
 	isStrict := func(peer core.PeerStatus) bool { return peer.Strict && peer.Organisation == s.Self.Organisation }
 	if len(others) > 0 && s.Self.Issuer && !p.DefaultDeny && slices.ContainsFunc(s.Peers, isStrict) {

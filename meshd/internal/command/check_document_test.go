@@ -37,6 +37,10 @@ func TestCheckNamesTheStepsForAClosedOrganisation(t *testing.T) {
 	if got := documentSteps(s, onlyAllows, nil); len(got) != 1 || !strings.Contains(got[0], "denies nothing") {
 		t.Errorf("an ACL without a deny rule has the steps %q", got)
 	}
+	full := core.Policy{Text: strings.Repeat("deny from any to any tcp 22\n", 2000)}
+	if got := documentSteps(s, full, nil); len(got) != 1 || !strings.Contains(got[0], "shorten it by 2") {
+		t.Errorf("an ACL of 2,000 rules has the steps %q", got)
+	}
 	s.Peers = []core.PeerStatus{{Gateway: "gw-uni", Site: "uni", Organisation: "uni"}}
 	s.Routes = []core.RouteStatus{{Prefix: netip.MustParsePrefix("10.9.0.0/24"), Gateway: "gw-uni", Site: "uni"}}
 	got := strings.Join(documentSteps(s, core.Policy{Signers: []string{"gw"}, DefaultDeny: true}, []string{"10.9.0.2"}), "\n")

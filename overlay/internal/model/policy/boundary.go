@@ -59,9 +59,15 @@ func (b *Boundary) Append(signed, organisation string) (string, error) {
 		return signed, nil
 	}
 	signed += markDocument + b.lines(organisation)
-	_, err := Parse("the ACL with its default and imports", signed) // gateways apply the limits to the whole text
-	return signed, err
+	if _, err := Parse("", signed); err != nil { // gateways apply the limits to the whole text
+		return "", fmt.Errorf("the ACL is too long: with the imports, and with %d rules for the default deny, "+
+			"it may have %d rules and %d KiB; join ports into ranges, or delete rules", DefaultRules, MaxRules, MaxText>>10)
+	}
+	return signed, nil
 }
+
+// DefaultRules is how many of MaxRules the default deny takes.
+const DefaultRules = 2
 
 // lines returns the signed form of the Boundary, which follows markDocument.
 func (b *Boundary) lines(organisation string) string {
