@@ -25,7 +25,8 @@ func (s Status) fix() string {
 	case s.withoutTunnels() != "":
 		return "check that this host reaches the internet, and that meshd runs at the other sites; meshd doctor looks for the cause"
 	case len(s.membersDown()) > 0:
-		return "check the power and the line there, and run meshd doctor there; if a gateway is gone for good: meshd remove GATEWAY"
+		return "check the power and the line there, and run meshd doctor there; " +
+			"for a dead machine: meshd restore, meshd replace GATEWAY or meshd remove GATEWAY"
 	case len(s.renewalOverdue()) > 0:
 		return "start an issuer, or repair the path to one; meshd status names the issuers"
 	}

@@ -37,7 +37,7 @@ type Imported struct {
 
 // ErrNoTunnels says that a configuration has no site-to-site tunnel that could
 // be imported. The warnings say why.
-var ErrNoTunnels = errors.New("no site-to-site tunnel to import")
+var ErrNoTunnels = errors.New("no site-to-site tunnel can be imported")
 
 // ErrNoCommands says that a text is no configuration of a router.
 var ErrNoCommands = errors.New("not a router configuration")
