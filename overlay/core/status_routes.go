@@ -37,6 +37,8 @@ type RefusedStatus struct {
 	Command string       `json:"command,omitempty"` // deletes the colliding static route of this host
 	// Filtered says that Config.Accept, Config.Imports or Config.Strict refuses the route, and that nothing collides.
 	Filtered bool `json:"filtered,omitempty"`
+	// ToImport says how to import a route that is Filtered.
+	ToImport string `json:"toImport,omitempty"`
 }
 
 // addRoutes fills in the routes, conflicts and refusals of the last applied state. The routes are this gateway's own
@@ -80,7 +82,7 @@ func (m *Mesh) addRoutes(s *Status) {
 		})
 	}
 	for _, r := range desired.Refused {
-		refused := RefusedStatus{Prefix: r.Prefix, Gateway: r.Name, Reason: r.Reason, Filtered: r.Filtered}
+		refused := RefusedStatus{Prefix: r.Prefix, Gateway: r.Name, Reason: r.Reason, Filtered: r.ToImport != "", ToImport: r.ToImport}
 		// The status offers to delete a colliding route, except the route of a HostTunnel, which the gateway would add again.
 		hostRoute, collides := facts.Collision(r.Prefix)
 		if collides && hostRoute.Prefix == r.Prefix && !m.reconciler.Site().IsTunnelRoute(hostRoute.Interface, r.Prefix) {

@@ -91,7 +91,11 @@ func (t *tracer) route(ctx context.Context) bool {
 	refused := t.cfg.Reconciler.Desired().Refused // the announced routes that this gateway does not install
 	if at := slices.IndexFunc(refused, func(r engine.Refused) bool { return r.Prefix.Contains(to) }); at >= 0 && !routed {
 		cause := fmt.Sprintf("%v of %s is not installed here: %s", refused[at].Prefix, refused[at].Name, refused[at].Reason)
-		return t.stop(stageRoute, "the route is not installed", t.collision(cause))
+		f := t.collision(cause)
+		if fix := refused[at].ToImport; fix != "" {
+			f.Fix, f.Command = fix, ""
+		}
+		return t.stop(stageRoute, "the route is not installed", f)
 	}
 	if !routed && !t.alive(t.far) { // the path stage explains why the far gateway is down
 		t.addStage(stageRoute, passed, "%v is announced by %s", t.prefix, nameOf(t.far))

@@ -413,8 +413,11 @@ func (c *computation) finish() {
 // refuse records why a prefix of gateway a is not installed, unless a is this gateway.
 func (c *computation) refuse(a *Announcement, p netip.Prefix, reason string) {
 	if a.ID != c.in.Self {
-		filtered := reason == c.in.Imports.refusal(a.Org, p)
-		c.out.Refused = append(c.out.Refused, Refused{p, a.ID, a.Name, a.Site, reason, filtered})
+		toImport := ""
+		if reason == c.in.Imports.refusal(a.Org, p) {
+			toImport = c.in.Imports.remedy(a.Org, p)
+		}
+		c.out.Refused = append(c.out.Refused, Refused{p, a.ID, a.Name, a.Site, reason, toImport})
 	}
 }
 

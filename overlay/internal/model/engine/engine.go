@@ -159,5 +159,5 @@ type Refused struct {
 	Name     string
 	Site     string
 	Reason   string
-	Filtered bool // the reason is that Inputs.Imports refuses the route
+	ToImport string // how the operator lifts the refusal, if the reason is that Inputs.Imports refuses the route
 }

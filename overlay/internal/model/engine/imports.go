@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"cmp"
 	"fmt"
 	"net/netip"
 	"slices"
@@ -84,6 +85,15 @@ func (f ImportFilter) refusal(org string, p netip.Prefix) string {
 		return "the accept list has it only from another organisation"
 	}
 	return "not within the accept list"
+}
+
+// remedy says how to import a route that the filter refuses. The accept list only narrows the imports of the organisation.
+func (f ImportFilter) remedy(org string, p netip.Prefix) string {
+	if !f.declares(org, p) || f.capturesResolver(org, p) {
+		return fmt.Sprintf("if it is needed here, add {prefix: %v, from: %s} to the imports in the organisation's file, "+
+			"and run meshd apply on an issuer", p, cmp.Or(org, f.Founder))
+	}
+	return "if it is needed here, list it in \"accept:\", together with all other prefixes that this site needs"
 }
 
 // capturesResolver reports whether a route of another organisation contains a DNS server of this host, although the

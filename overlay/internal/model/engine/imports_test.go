@@ -3,6 +3,7 @@ package engine
 import (
 	"fmt"
 	"net/netip"
+	"strings"
 	"testing"
 
 	"github.com/planetmesh/planetmesh/overlay/meshtypes"
@@ -41,6 +42,22 @@ func TestImportFilterDecidesByPrefixOrganisationAndRisk(t *testing.T) {
 		in.Imports = tt.filter
 		if got := fmt.Sprint(Compute(in).Held); got != tt.want {
 			t.Errorf("%s: imported %s, want %s", name, got, tt.want)
+		}
+	}
+}
+
+func TestRefusedRouteNamesTheListThatLacksIt(t *testing.T) {
+	uni := gateway(2, "uni-a", "10.20.0.0/16")
+	uni.Org = "uni"
+	other := []meshtypes.Import{{Prefix: prefix("10.30.0.0/16")}}
+	for want, filter := range map[string]ImportFilter{
+		"add {prefix: 10.20.0.0/16, from: uni} to the imports": {Organisation: "own", Declared: other},
+		`list it in "accept:"`:                                 {Organisation: "own", Accept: other},
+	} {
+		in := observed(uni)
+		in.Imports = filter
+		if refused := Compute(in).Refused; len(refused) != 1 || !strings.Contains(refused[0].ToImport, want) {
+			t.Errorf("got %+v, want the fix %s", refused, want)
 		}
 	}
 }
