@@ -90,15 +90,20 @@ func (r *run) checkClaims(ctx context.Context, step scenario.Step) (findings []f
 func (t *traffic) checkSource(p *probe, inMesh netip.Addr) (source netip.Addr, ok bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	return p.source, p.hasSource(inMesh)
+}
+
+// hasSource is checkSource for a caller that holds traffic.mu.
+func (p *probe) hasSource(inMesh netip.Addr) bool {
 	switch {
 	case p.To.Is(scenario.Internet):
-		return p.source, p.source == underlay(publicHost(scenario.Hub, 0), true)[p.Family]
+		return p.source == underlay(publicHost(scenario.Hub, 0), true)[p.Family]
 	case p.Masqueraded():
-		return p.source, p.source == p.To.Site.LAN(scenario.GatewayHost)[p.Family] || p.source == p.To.Site.LAN(scenario.GatewayHost + 1)[p.Family]
+		return p.source == p.To.Site.LAN(scenario.GatewayHost)[p.Family] || p.source == p.To.Site.LAN(scenario.GatewayHost + 1)[p.Family]
 	case p.To.Is(scenario.Host) && p.From.Site.N != p.To.Site.N:
-		return p.source, p.source == inMesh
+		return p.source == inMesh
 	}
-	return p.source, true
+	return true
 }
 
 // policyTest asks whether the ACL allows a flow. The command takes the names of members, and the control socket does not.

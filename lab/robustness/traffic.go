@@ -286,7 +286,9 @@ func (t *traffic) send(ctx context.Context, probes []*probe, keep bool) []outcom
 		if p.Established || conns[i] == nil {
 			continue
 		}
-		if established := p.established; keep && established != nil && established.conn == nil && outcomes[i].err == nil && p.want.Verdict == model.Must {
+		// A connection that still has the source address from before the step would keep it. checkClaims repeats that flow.
+		isAsExpected := outcomes[i].err == nil && p.want.Verdict == model.Must && p.hasSource(p.from)
+		if established := p.established; keep && established != nil && established.conn == nil && isAsExpected {
 			established.conn, established.push, established.used = conns[i], p.push, began
 		} else {
 			conns[i].Close() //nolint:errcheck // the outcome is known
