@@ -57,12 +57,18 @@ func (d Desired) acceptCached(kind verdictKind, unless hostnet.Labels) [][]expr.
 	return oneRule(matchLabels(allowed|unless|hostnet.LabelParentDenied, allowed), accept())
 }
 
-// cacheVerdict returns the rule that labels a flow as allowed. Without a cache it returns no rule.
-func (d Desired) cacheVerdict(kind verdictKind) [][]expr.Any {
+// cacheVerdict returns the rules that label a flow as allowed. Without a cache it returns no rule.
+//
+// The kernel translates the later packets of an entry only while some NAT chain exists, and a flush deletes them all.
+// Such a packet may thus enter the overlay with the LAN's address, so its verdict does not stand for the flow.
+func (d Desired) cacheVerdict(link string, kind verdictKind) (rules [][]expr.Any) {
 	if d.generation.slot == 0 {
 		return nil
 	}
-	return oneRule(setLabels(d.generation.label(kind)))
+	for _, translated := range []uint32{ctSourceNAT, ctDestinationNAT} {
+		rules = append(rules, slices.Concat(matchOutput(link), matchStatus(ctConfirmed|translated, true), accept()))
+	}
+	return append(rules, setLabels(d.generation.label(kind)))
 }
 
 // markerFormat is the name of an empty chain that records the generation of a table. This process and the next process

@@ -17,6 +17,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
+	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
 // arrives is passes with a short wait for a byte that is not expected.
@@ -158,6 +159,60 @@ func playChanges(t *testing.T, missing features) {
 				t.Fatalf("round %d: %s: %v", round, f.name, err)
 			}
 		}
+	}
+}
+
+// Without any NAT chain, the kernel does not translate the packets of an older entry, so the rules see the LAN's addresses.
+func TestUntranslatedPacketDoesNotOpenADeniedFlow(t *testing.T) {
+	if !isolated(t) {
+		return
+	}
+	p := netip.MustParsePrefix
+	lan, far := newWorld(t)
+	far.sh(t, "ip route add 10.50.0.0/24 via 192.168.20.1")
+	// Like a gateway, the other site drops a source that is not announced, and sends no ICMP error.
+	far.sh(t, "nft 'table ip sources { chain c { type filter hook prerouting priority 0; ip saddr 192.168.10.0/24 drop; }; }'")
+	firewall := mustOpen(t, "pm0")
+	d := Desired{Map: meshtypes.PrefixMap{{LAN: p("192.168.10.0/24"), Mesh: p("10.50.0.0/24")}}}
+	d.Policy = mustFilter(t, "deny from any to any tcp 1")
+	mustApply(t, firewall, d)
+	inbound := trackedFlow{
+		client: mustDialUDP(t, far, "192.168.20.2:1000", "10.50.0.2:7000"), server: mustDialUDP(t, lan, "192.168.10.2:7000", "192.168.20.2:1000"),
+	}
+	outbound := trackedFlow{
+		client: mustDialUDP(t, lan, "192.168.10.2:1001", "192.168.20.2:7001"), server: mustDialUDP(t, far, "192.168.20.2:7001", "10.50.0.2:1001"),
+	}
+	for _, f := range []trackedFlow{inbound, outbound} {
+		if err := f.exchange(0, func(int) bool { return true }, false); err != nil {
+			t.Fatal(err)
+		}
+	}
+	const denyTheHost = "deny from any to 10.50.0.2\noutbound deny from 10.50.0.2 to any"
+	remote := []policy.Member{{Organisation: "uni", Prefixes: []netip.Prefix{p("192.168.20.0/24")}}}
+	assertDenied := func(when string) {
+		for _, f := range []trackedFlow{inbound, outbound} {
+			if arrives(t, f.client, f.server, false) {
+				t.Errorf("%s, the denied flow from %v passes", when, f.client.LocalAddr())
+			}
+		}
+	}
+	for name, removeNAT := range map[string]func(){
+		"a withdrawal": func() { mustApply(t, firewall, Desired{Policy: d.Policy}) },
+		"a flush":      func() { sh(t, "nft flush ruleset") },
+	} {
+		// Each case has rules of its own, so that it inherits no cached verdict.
+		rules, err := policy.Parse("acl", fmt.Sprintf("deny from any to any tcp %d\n%s", len(name), denyTheHost))
+		if err != nil {
+			t.Fatal(err)
+		}
+		d.Policy = policy.At(policy.Member{Organisation: "lab"}, rules, remote)
+		mustApply(t, firewall, d)
+		assertDenied("before " + name)
+		removeNAT()
+		arrives(t, inbound.server, inbound.client, false)
+		arrives(t, outbound.client, outbound.server, false)
+		mustApply(t, firewall, d)
+		assertDenied("after " + name)
 	}
 }
 

@@ -59,7 +59,7 @@ func aclChains(link string, d Desired, priority nftables.ChainPriority, counted 
 	b.attached()
 	b.public()
 	for _, set := range aclRulesOf(d) {
-		b.chains = append(b.chains, set.chains(d, counted)...)
+		b.chains = append(b.chains, set.chains(link, d, counted)...)
 	}
 	return slices.Concat(b.chains, relatedChains(d), d.generation.marker())
 }

@@ -134,8 +134,8 @@ func mixesFamilies(a, b netip.Prefix) bool {
 func allowChain(rules string) string { return rules + "-allow" }
 
 // chains returns the chains of the list, for requests and for replies. With counted, the rules for requests count and log.
-func (s aclRules) chains(d Desired, counted bool) []chainRules {
-	all := []chainRules{{&nftables.Chain{Name: allowChain(s.name)}, slices.Concat(d.cacheVerdict(s.verdict), oneRule(accept()))}}
+func (s aclRules) chains(link string, d Desired, counted bool) []chainRules {
+	all := []chainRules{{&nftables.Chain{Name: allowChain(s.name)}, slices.Concat(d.cacheVerdict(link, s.verdict), oneRule(accept()))}}
 	for _, v := range views {
 		list := d.compiled.get(s, d, v, counted && v == requests)
 		all = append(all, list.chain.chainRules)
