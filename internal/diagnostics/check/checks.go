@@ -466,7 +466,8 @@ var (
 	RouteCollision = declare(routeSubject, Check{
 		name:  "route-collision",
 		cause: "A prefix of another site is not installed, because it overlaps a network of this host, or is not imported.",
-		fix:   "Renumber or [map](../routing.md#overlapping-lans) one of the networks, or correct the [imports](../organisations.md#add-an-organisation) or `accept`.",
+		fix: "Renumber or [map](../routing.md#overlapping-lans) one of the networks, " +
+			"or correct the [imports](../organisations.md#add-an-organisation) or `accept`.",
 	})
 	RouteConflict = declare(routeSubject, Check{
 		name:  "route-conflict",
