@@ -25,6 +25,7 @@ type options struct {
 	costed   []string        // variants of the section cpu
 	forms    []string        // of the section cpu
 	peers    []int           // numbers of busy peers in the section hub
+	gateways []int           // sizes of the mesh in the section mesh
 	rtts     []time.Duration // of the section long
 	programs string          // folder that keeps the programs; empty means a temporary one
 	out      string          // file whose generated part is replaced; empty means none
@@ -41,7 +42,7 @@ const defaultOut = "docs/dev/benchmarks.md"
 // parse reads the command line. Only a complete run writes a file without
 // being told to, and only if it compares with no other build.
 func parse(args []string) (options, error) {
-	o := options{args: args, rtts: longRTTs, peers: hubSizes, forms: formNames()}
+	o := options{args: args, rtts: longRTTs, peers: hubSizes, gateways: fullMeshSizes, forms: formNames()}
 	flags := flag.NewFlagSet("bench", flag.ContinueOnError)
 	flags.IntVar(&o.rounds, "rounds", 5, "rounds over all variants")
 	flags.DurationVar(&o.duration, "duration", time.Second,
@@ -66,6 +67,14 @@ func parse(args []string) (options, error) {
 			return fmt.Errorf("want a number from 1 to %d", slices.Max(hubSizes))
 		}
 		o.peers = []int{busy}
+		return nil
+	})
+	flags.Func("gateways", "only this `number` of gateways in the section mesh", func(text string) error {
+		size, err := strconv.Atoi(text)
+		if err != nil || size < 2 || size > slices.Max(fullMeshSizes) {
+			return fmt.Errorf("want a number from 2 to %d", slices.Max(fullMeshSizes))
+		}
+		o.gateways = []int{size}
 		return nil
 	})
 	flags.Func("forms", "only these `forms` of traffic in the section cpu, comma-separated: "+strings.Join(formNames(), ", "), func(list string) (err error) {
@@ -95,6 +104,9 @@ func parse(args []string) (options, error) {
 	if o.quick && !given["peers"] {
 		o.peers = hubSizes[:1]
 	}
+	if o.quick && !given["gateways"] {
+		o.gateways = fullMeshSizes[:1]
+	}
 	if o.rounds < 1 || o.duration <= 0 {
 		return o, cli.Usage(fmt.Errorf("%d rounds of %v: both must be positive", o.rounds, o.duration))
 	}
@@ -119,7 +131,7 @@ func parse(args []string) (options, error) {
 	}
 	withBind := o.bind
 	o.bind = o.bind && o.suite.bind && o.has(lanSection)
-	selectsRows := given["variants"] || given["rtt"] || given["peers"] || given["forms"]
+	selectsRows := given["variants"] || given["rtt"] || given["peers"] || given["gateways"] || given["forms"]
 	incomplete := o.quick || !withBind || selectsRows
 	comparesBuilds := o.earlier != ""
 	if !given["out"] && (incomplete || comparesBuilds) {
@@ -155,8 +167,9 @@ func (o options) runs(variant string) bool {
 	inPair := o.has(lanSection) || o.has(bloatedSection) || o.has(longSection)
 	asHub := o.has(hubSection) && slices.Contains(hubVariants, variant)
 	whileIdle := o.has(idleSection) && slices.Contains(idleVariants, variant)
+	inMesh := o.has(meshSection) && slices.Contains(fullMeshVariants, variant)
 	inCPUSection := slices.Contains(o.costed, variant)
-	inOtherSection := (inPair || asHub || whileIdle) && slices.Contains(o.variants, variant)
+	inOtherSection := (inPair || asHub || whileIdle || inMesh) && slices.Contains(o.variants, variant)
 	return inCPUSection || inOtherSection
 }
 
@@ -220,6 +233,8 @@ func (o options) limit() time.Duration {
 		switch s.name { // these sections also wait for all their variants together
 		case hubSection:
 			limit += hubTimeout + settlingFactor*o.duration
+		case meshSection:
+			limit += time.Duration(len(o.gateways)*len(fullMeshVariants)) * (2*fullMeshTimeout + 150*o.duration)
 		case idleSection:
 			limit += time.Duration(settlingFactor+o.rounds*idleFactor) * o.duration
 		}

@@ -23,13 +23,14 @@ const (
 	bloatedSection = "bloated"
 	longSection    = "long"
 	coresSection   = "cores"
+	meshSection    = "mesh"
 	serverSection  = "server"
 )
 
 // sections are those of the suite gateways.
 var sections = []section{
 	{lanSection, measureLAN}, {cpuSection, measureCPU}, {hubSection, measureHub}, {idleSection, measureIdle},
-	{bloatedSection, measureBloated}, {longSection, measureLong}, {coresSection, measureCores},
+	{bloatedSection, measureBloated}, {longSection, measureLong}, {coresSection, measureCores}, {meshSection, measureFullMesh},
 }
 
 // target is the command that runs the section, and names its place in the document.
