@@ -875,7 +875,7 @@ suites:
 
   - name: bench
     tier: manual
-    help: throughput, CPU time and latency compared with other tunnels and the last release (SECTIONS=lan,cpu,hub,idle,bloated,long,cores; EARLIER=another meshd); root, 50 minutes
+    help: throughput, CPU time and latency compared with other tunnels and the last release (SECTIONS=lan,cpu,hub,idle,bloated,long,cores,mesh; EARLIER=another meshd); root, 80 minutes
     builds: deps
     run: |
       options=(-earlier "${EARLIER:-}")
