@@ -86,7 +86,7 @@ func TestKernelOffloadedFlowEndsWithTheRuleThatDeniesIt(t *testing.T) {
 	// Without this module, a gateway cannot end the flow, and the command must not report success.
 	const findModule = "module=$(grep nf_conntrack_netlink /modules) && "
 	must(lab.Shell(ctx, "gw20", findModule+"mv $module $module.off && rmmod nf_conntrack_netlink"))
-	if err := deny(514); err == nil || !strings.Contains(err.Error(), "pass there: gw20") {
+	if err := deny(514); err == nil || !strings.Contains(err.Error(), "pass there: gw-20") {
 		t.Errorf("policy set without nf_conntrack_netlink: %v", err)
 	}
 	must(lab.Shell(ctx, "gw20", findModule+"mv $module.off $module && insmod $module"))
