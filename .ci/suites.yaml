@@ -154,7 +154,7 @@ suites:
     about: testbed/... kubeinit/planet-agent planet
     run: less_gc go -C testbed/agent test -vet=off "$@" ./...
 
-  # One CPU per test: the suite race says why.
+  # Several packages run at once, so each gets one CPU. The race detector finds the same races, because it compares happens-before order.
   - name: race-short
     tier: ci
     help: the fast tests with the race detector
@@ -569,8 +569,6 @@ suites:
 
   # ---- Repetition, fuzzing and simulators
 
-  # One CPU per test: with Go 1.26.8 the race detector can crash in a testing/synctest bubble whose timers fire on two CPUs
-  # at once. The race detector finds the same races, because it compares happens-before order.
   - name: race
     tier: heavy
     help: all tests without a build tag, with the race detector; minutes
@@ -578,7 +576,7 @@ suites:
     needs: gcc
     run: |
       use_race_detector
-      less_gc go test -race -cpu 1 -vet=off -timeout 40m ./...
+      less_gc go test -race -vet=off -timeout 40m ./...
     shard: 2
 
   - name: flakes

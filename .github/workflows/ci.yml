@@ -14,17 +14,13 @@ jobs:
   readme:
     runs-on: ubuntu-24.04
     timeout-minutes: 30
-    strategy:
-      fail-fast: false
-      matrix:
-        go: ["1.26", "1.27"]
     steps:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
       - uses: actions/setup-go@v6
         with:
-          go-version: ${{ matrix.go }}
+          go-version: "1.27"
           check-latest: true
           cache: false # as in a fresh clone
       - run: sudo .ci/deps ip ping nft
@@ -86,6 +82,6 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-go@v6
         with:
-          go-version: "1.26"
+          go-version: "1.27"
       - run: go test -timeout 30m ./overlay ./overlay/core ./overlay/meshnet ./overlay/meshtest ./overlay/openvpn ./overlay/overlaytest ./overlay/wireguard ./overlay/internal/datapath/netstack ./planet
       - run: go test -run "TestOpenUnderstandsTheCodesOfWinsock|TestSystemAcceptsTheOptionsOfAProbe" ./overlay/internal/datapath/udp

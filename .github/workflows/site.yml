@@ -25,6 +25,9 @@ jobs:
       - uses: ./.github/actions/setup
         with:
           cache: site
+      - uses: actions/setup-node@v6
+        with:
+          node-version-file: packaging/site/package.json
       - run: make e2e-site
       - uses: actions/upload-pages-artifact@v4
         with:

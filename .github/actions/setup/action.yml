@@ -20,7 +20,7 @@ runs:
       run: sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0
     - uses: actions/setup-go@v6
       with:
-        go-version: "1.26.8" # exact, because lab/sim/steady patches the source of the runtime
+        go-version: "1.27.5" # exact, because lab/sim/steady patches the source of the runtime
         cache: false # that cache is saved only when the dependencies change
     - uses: actions/cache@v5
       with:

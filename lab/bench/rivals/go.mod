@@ -1,8 +1,8 @@
 // Programs that make bench measures beside ours, in the versions that their makers ship: the fork of wireguard-go that
-// Tailscale 1.102 is built with, and Nebula.
+// Tailscale 1.106 is built with, and Nebula.
 module github.com/planetmesh/planetmesh/lab/bench/rivals
 
-go 1.26.0
+go 1.27.0
 
 tool (
 	github.com/slackhq/nebula/cmd/nebula
@@ -34,7 +34,7 @@ require (
 	github.com/skip2/go-qrcode v0.0.0-20200617195104-da1b6568686e // indirect
 	github.com/slackhq/nebula v1.11.0 // indirect
 	github.com/stefanberger/go-pkcs11uri v0.0.0-20230803200340-78284954bff6 // indirect
-	github.com/tailscale/wireguard-go v0.0.0-20260715223240-2e01ba5b00f0 // indirect
+	github.com/tailscale/wireguard-go v0.0.0-20261121000637-a8c4fbf26d6c // indirect
 	github.com/vishvananda/netlink v1.3.1 // indirect
 	github.com/vishvananda/netns v0.0.5 // indirect
 	go.yaml.in/yaml/v2 v2.4.2 // indirect

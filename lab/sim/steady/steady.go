@@ -44,11 +44,15 @@ var edits = []edit{
 		"each thread has a state of its own, and which thread runs is chance",
 	},
 	{
-		"rand.go", "mp.cheaprand = rand()", "mp.cheaprand = seed[0]",
+		"rand.go", "mp.cheaprand = uint32(rand())\n\tmp.cheaprand64 = rand()", "mp.cheaprand = uint32(seed[0])\n\tmp.cheaprand64 = seed[0]",
 		"as above: how many threads there are is chance too",
 	},
 	{
 		"rand.go", "func cheaprand() uint32 {\n\tmp := getg().m\n", "func cheaprand() uint32 {\n\tmp := &m0\n",
+		"as above",
+	},
+	{
+		"rand.go", "mp := getg().m\n\t\t// Implement wyrand", "mp := &m0\n\t\t// Implement wyrand",
 		"as above",
 	},
 	{
@@ -60,7 +64,8 @@ var edits = []edit{
 		"the collector's turns count too",
 	},
 	{
-		"mgc.go", "func GC() {\n", "func GC() {\n\tchacha, cheap := m0.chacha8, m0.cheaprand\n\tdefer func() { m0.chacha8, m0.cheaprand = chacha, cheap }()\n",
+		"mgc.go", "func GC() {\n", "func GC() {\n\tchacha, cheap, cheap64 := m0.chacha8, m0.cheaprand, m0.cheaprand64\n" +
+			"\tdefer func() { m0.chacha8, m0.cheaprand, m0.cheaprand64 = chacha, cheap, cheap64 }()\n",
 		"how many lots the collector draws depends on the wall clock",
 	},
 	{
@@ -109,7 +114,7 @@ func Env() []string {
 }
 
 // knownGo is a version of Go whose runtime the edits fit. They are tried with every version of that series.
-const knownGo = "go1.26.8"
+const knownGo = "go1.27.5"
 
 // Go returns a go command that builds with the edited runtime, such as Go(ctx, dir, nil, "test", "-c", ...).
 // The copies of the files are written into dir. more are further replacements, by the path that they replace.

@@ -91,7 +91,7 @@ func TestProgramsRepeatTheirRuns(t *testing.T) {
 }
 
 func TestAnotherGoIsRefusedWithWhatToType(t *testing.T) {
-	_, err := writeOverlay(goEnv{GOVERSION: "go1.27.3"}, t.TempDir(), nil)
+	_, err := writeOverlay(goEnv{GOVERSION: "go1.28.1"}, t.TempDir(), nil)
 	if err == nil || !strings.Contains(err.Error(), "export GOTOOLCHAIN="+knownGo) {
 		t.Errorf("error %v, want the command that selects %s", err, knownGo)
 	}

@@ -153,11 +153,11 @@ func (p *lanProxy) handleSYN(id stack.TransportEndpointID, pkt *stack.PacketBuff
 // handleDatagram starts to proxy a UDP flow, and reports whether it has consumed the datagram. The later datagrams go to
 // the flow's endpoint. If the LAN host refuses the flow or cannot be dialled, the client gets an ICMP error.
 func (p *lanProxy) handleDatagram(id stack.TransportEndpointID, pkt *stack.PacketBuffer) bool {
-	return newUDPForwarder(udp.NewForwarder, p.stack.stack, func(r *udp.ForwarderRequest) {
+	return udp.NewForwarder(p.stack.stack, func(r *udp.ForwarderRequest) bool {
 		queue := new(waiter.Queue)
 		ep, failed := r.CreateEndpoint(queue)
 		if failed != nil { // another datagram of the flow came first
-			return
+			return true
 		}
 		client := p.stack.newUDPConn(ep, queue, "udp", localOf(id), remoteOf(id))
 		p.mu.Lock()
@@ -182,6 +182,7 @@ func (p *lanProxy) handleDatagram(id stack.TransportEndpointID, pkt *stack.Packe
 				p.stack.rejectHost(first)
 			}
 		}()
+		return true
 	}).HandlePacket(id, pkt)
 }
 

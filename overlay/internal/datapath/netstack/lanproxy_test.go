@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-// The forwarders differ between the versions of gVisor, so .ci/newer-gvisor needs this test in this package.
+// .ci/newer-gvisor tests only this package, so the test of gVisor's forwarders is here.
 func TestLANProxyForwardsTCPAndUDP(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

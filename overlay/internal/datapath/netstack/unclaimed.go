@@ -49,8 +49,8 @@ func (s *Stack) rejectPort(pkt *stack.PacketBuffer) {
 // reject answers a packet with an ICMP error. A failure is ignored, because ICMP errors are not retransmitted.
 func (s *Stack) reject(pkt *stack.PacketBuffer, v4 stack.RejectIPv4WithICMPType, v6 stack.RejectIPv6WithICMPType) {
 	if pkt.NetworkProtocolNumber == ipv4.ProtocolNumber {
-		_ = s.stack.NetworkProtocolInstance(ipv4.ProtocolNumber).(stack.RejectIPv4WithHandler).SendRejectionError(pkt, v4, true)
+		_ = s.stack.NetworkProtocolInstance(ipv4.ProtocolNumber).(stack.RejectIPv4WithHandler).SendRejectionError(pkt, v4, stack.Input)
 	} else {
-		_ = s.stack.NetworkProtocolInstance(ipv6.ProtocolNumber).(stack.RejectIPv6WithHandler).SendRejectionError(pkt, v6, true)
+		_ = s.stack.NetworkProtocolInstance(ipv6.ProtocolNumber).(stack.RejectIPv6WithHandler).SendRejectionError(pkt, v6, stack.Input)
 	}
 }

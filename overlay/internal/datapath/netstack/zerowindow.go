@@ -13,11 +13,9 @@ const windowUnit = 1 << windowScale
 
 // zeroWindowFix finds segments whose ACK gVisor would drop together with their data.
 //
-// gVisor rounds its window down, and so may shrink it by up to one unit. A last small segment in
-// flight is then rejected for as long as the window is zero, and its ACK with it
+// gVisor rejects a segment with data for as long as its window is zero, and the segment's ACK with it
 // (pkg/tcpip/transport/tcp, receiver.handleRcvdSegment; RFC 9293 section 3.10.7.4 wants it processed).
 // A service that reads again only after it has written would deadlock: its writes wait for that ACK.
-// Later versions of gVisor do not shrink the window; they need a newer Go.
 type zeroWindowFix struct {
 	last atomic.Uint64 // ports and sequence number of the last small segment
 }
