@@ -2,7 +2,6 @@ package sidecar
 
 import (
 	"fmt"
-	"os"
 	"path/filepath"
 	"strings"
 	"time"
@@ -37,7 +36,7 @@ type counters struct{ throttled, oomKills int }
 // scheduler/sched-bwc.rst and admin-guide/cgroup-v1/memory.rst). known reports whether it has found the counter of throttling.
 func readCounters(root string) (c counters, known bool) {
 	for _, name := range []string{"cpu.stat", "memory.events", "cpu/cpu.stat", "memory/memory.oom_control"} {
-		text, _ := os.ReadFile(filepath.Join(root, "sys/fs/cgroup", name)) // the files of the other version do not exist
+		text := readPolled(filepath.Join(root, "sys/fs/cgroup", name)) // the files of the other version do not exist
 		for line := range strings.Lines(string(text)) {
 			if _, err := fmt.Sscanf(line, "nr_throttled %d", &c.throttled); err == nil {
 				known = true

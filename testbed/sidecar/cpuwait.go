@@ -4,8 +4,6 @@ import (
 	"fmt"
 	"os"
 	"time"
-
-	"golang.org/x/sys/unix"
 )
 
 // minCPUWait is the least waiting time that is worth an entry of the journal.
@@ -73,15 +71,7 @@ func listDirectory(name string) []string {
 }
 
 // readSchedstat reads the times of the thread with this directory in /proc, and reports whether it could.
-// It runs for each thread of each pod, so it avoids os.ReadFile, which makes three times as many system calls.
 func readSchedstat(dir string) (t threadTimes, ok bool) {
-	fd, err := unix.Open(dir+"/schedstat", unix.O_RDONLY|unix.O_CLOEXEC, 0)
-	if err != nil {
-		return t, false
-	}
-	var text [64]byte
-	n, _ := unix.Read(fd, text[:]) // an error leaves nothing to scan
-	_ = unix.Close(fd)
-	_, err = fmt.Sscan(string(text[:max(0, n)]), &t.ran, &t.waited)
+	_, err := fmt.Sscan(string(readPolled(dir+"/schedstat")), &t.ran, &t.waited)
 	return t, err == nil
 }

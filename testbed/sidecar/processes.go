@@ -38,7 +38,7 @@ func (p process) path(name string) string { return fmt.Sprintf("/proc/%d/%s", p,
 
 // field returns the first word of a field in a file with lines "NAME: VALUE", or "".
 func (p process) field(file, name string) string {
-	text, _ := os.ReadFile(p.path(file))
+	text := readPolled(p.path(file))
 	_, rest, _ := strings.Cut("\n"+string(text), "\n"+name+":")
 	var word string
 	_, _ = fmt.Sscan(rest, &word)
@@ -103,7 +103,7 @@ func (p process) target(link string) string {
 // statField returns a number in proc_pid_stat(5), or 0. The fields count from 1.
 func (p process) statField(number int) int64 {
 	const firstAfterName = 3
-	text, _ := os.ReadFile(p.path("stat"))
+	text := readPolled(p.path("stat"))
 	fields := strings.Fields(string(text[bytes.LastIndexByte(text, ')')+1:]))
 	if len(fields) <= number-firstAfterName {
 		return 0
@@ -139,13 +139,13 @@ func (p process) isOneOf(programs []string) bool {
 }
 
 func (p process) commandLine() string {
-	text, _ := os.ReadFile(p.path("cmdline"))
+	text := readPolled(p.path("cmdline"))
 	return string(text)
 }
 
 // variable returns the value with which an environment variable began.
 func (p process) variable(name string) string {
-	text, _ := os.ReadFile(p.path("environ"))
+	text := readPolled(p.path("environ"))
 	return cli.Std{Env: strings.Split(string(text), "\x00")}.Getenv(name)
 }
 

@@ -77,8 +77,7 @@ func (v volumes) journal(e Entry) error {
 
 // control reads the last Control that the runner has sent. Before the first Control, ok is false.
 func (v volumes) control() (c Control, ok bool) {
-	text, err := os.ReadFile(v.runPath(controlFile))
-	ok = err == nil && json.Unmarshal(text, &c) == nil
+	ok = json.Unmarshal(readPolled(v.runPath(controlFile)), &c) == nil
 	return c, ok
 }
 
