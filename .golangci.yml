@@ -31,6 +31,8 @@ linters:
       enable: [nilness, unusedwrite]
     misspell:
       mode: restricted
+    modernize:
+      disable: [embedlit] # a literal may name its embedded field, which shows where the other fields come from
     nolintlint:
       require-explanation: true
       require-specific: true

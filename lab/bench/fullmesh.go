@@ -58,9 +58,10 @@ type meshCost struct {
 
 // measureFullMesh runs each variant once for each size, because a large mesh takes minutes.
 func measureFullMesh(ctx context.Context, o options, p programs, out io.Writer) (string, error) {
-	table := "\nOne run for each row:\n\n" +
+	var table strings.Builder
+	table.WriteString("\nOne run for each row:\n\n" +
 		"| gateways | variant | start, s | start, CPU s of all | pairs left | false alarms | idle, CPU ms a minute | idle, B/s " +
-		"| heap, MiB | join, CPU ms | ACL change, kB |\n|---:|---|---:|---:|---:|---:|---:|---:|---:|---:|---:|\n"
+		"| heap, MiB | join, CPU ms | ACL change, kB |\n|---:|---|---:|---:|---:|---:|---:|---:|---:|---:|---:|\n")
 	for _, size := range o.gateways {
 		for _, variant := range o.chosenOf(fullMeshVariants) {
 			c := meshCost{variant: variant, size: size}
@@ -68,10 +69,10 @@ func measureFullMesh(ctx context.Context, o options, p programs, out io.Writer) 
 				return "", fmt.Errorf("%d gateways of %s: %w", size, variant, err)
 			}
 			fmt.Fprint(out, c.row())
-			table += c.row()
+			table.WriteString(c.row())
 		}
 	}
-	return table, nil
+	return table.String(), nil
 }
 
 func (c *meshCost) row() string {

@@ -91,7 +91,7 @@ func TestPacketsForOtherSitesNeverGoToTheProvider(t *testing.T) {
 func TestRoutingAloneHoldsAgainstALongerRouteOnTheUplink(t *testing.T) {
 	t.Parallel()
 	lab := newExitLab(t)
-	sh := func(script string) string { return mustRun(t, lab, "lima", "sh", "-ec", script) }
+	sh := func(script string) { mustRun(t, lab, "lima", "sh", "-ec", script) }
 	const remote6, listed = "fd01::5", "192.168.1.77"
 	mustRun(t, lab, "zurich", meshd, "grants", "add", "gw-zurich", "fd01::/64", "--state", lab.StateDir("zurich"))
 	mustEnrol(t, lab, "lima", "lima", "192.168.2.0/24", "datapath: userspace\nunencrypted: ["+listed+"/32]")

@@ -297,7 +297,7 @@ func splitHost(remote string) (host string, port uint16) {
 	if addr, err := netip.ParseAddr(strings.Trim(remote, "[]")); err == nil {
 		return addr.String(), tunnelconf.DefaultPort
 	}
-	host, text, found := cutLast(remote, ":")
+	host, text, found := strings.CutLast(remote, ":")
 	if !found {
 		return remote, tunnelconf.DefaultPort
 	}
@@ -306,14 +306,6 @@ func splitHost(remote string) (host string, port uint16) {
 		return remote, tunnelconf.DefaultPort
 	}
 	return strings.Trim(host, "[]"), uint16(n)
-}
-
-func cutLast(s, sep string) (before, after string, found bool) {
-	i := strings.LastIndex(s, sep)
-	if i < 0 {
-		return s, "", false
-	}
-	return s[:i], s[i+len(sep):], true
 }
 
 func listenText(a netip.AddrPort) string {

@@ -259,11 +259,10 @@ func ParseJump(text string) (SSH, bool) {
 	if isHostAddress(where) { // there is no port
 		return SSH{Address: where, Port: DefaultSSHPort, User: user}, true
 	}
-	i := strings.LastIndexByte(where, ':')
-	if i < 0 {
+	address, port, hasPort := strings.CutLast(where, ":")
+	if !hasPort {
 		return SSH{}, false
 	}
-	address, port := where[:i], where[i+1:]
 	n, err := strconv.ParseUint(port, 10, 16)
 	if inner, found := strings.CutPrefix(address, "["); found {
 		inner, closed := strings.CutSuffix(inner, "]")

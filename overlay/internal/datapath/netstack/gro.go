@@ -75,7 +75,7 @@ func tcpStart(packet []byte) (int, bool) {
 	}
 	ip := header.IPv6(packet)
 	return header.IPv6MinimumSize, ip.IsValid(len(packet)) && header.IPv6MinimumSize+int(ip.PayloadLength()) == len(packet) &&
-		ip.TransportProtocol() == header.TCPProtocolNumber
+		ip.NextHeader() == uint8(header.TCPProtocolNumber)
 }
 
 // continues reports whether packet b has the TCP segment that follows the segment in packet a. network and headers are

@@ -18,15 +18,15 @@ func TestBlockedPortIsNamedOnlyWhenThatIsCertain(t *testing.T) {
 		iptables-nft -A ufw-not-local -m addrtype --dst-type LOCAL -j RETURN; iptables-nft -A ufw-not-local -j DROP
 		iptables-nft -A INPUT -p udp --sport 67 --dport 68 -j ACCEPT; iptables-nft -A INPUT -j ufw-not-local; iptables-nft -A INPUT -j ufw-user-input;`
 	for rules, want := range map[string]string{
-		input("tcp dport 17946 accept; udp dport 53 accept"): "nft 'insert rule inet f c udp dport 17946 accept'",
-		input("udp dport 17946 accept"):                      "",
-		input("udp dport { 53, 17946 } accept"):              "",
-		input("udp dport 17000-18000 accept"):                "",
-		input("ip saddr 198.51.100.0/24 accept"):             "",
-		input("iifname wan0 accept"):                         "",
-		"iptables-nft -A OUTPUT -p udp -j REJECT":            "iptables -I OUTPUT -p udp --sport 17946 -j ACCEPT",
-		"ip6tables-nft -P INPUT DROP":                        "", // the uplink has no IPv6
-		ufw:                                                  "ufw prepend allow 17946/udp",
+		input("tcp dport 17946 accept; udp dport 53 accept"):                  "nft 'insert rule inet f c udp dport 17946 accept'",
+		input("udp dport 17946 accept"):                                       "",
+		input("udp dport { 53, 17946 } accept"):                               "",
+		input("udp dport 17000-18000 accept"):                                 "",
+		input("ip saddr 198.51.100.0/24 accept"):                              "",
+		input("iifname wan0 accept"):                                          "",
+		"iptables-nft -A OUTPUT -p udp -j REJECT":                             "iptables -I OUTPUT -p udp --sport 17946 -j ACCEPT",
+		"ip6tables-nft -P INPUT DROP":                                         "", // the uplink has no IPv6
+		ufw:                                                                   "ufw prepend allow 17946/udp",
 		ufw + "iptables-nft -A ufw-user-input -p udp --dport 17946 -j ACCEPT": "",
 	} {
 		sh(t, rules)

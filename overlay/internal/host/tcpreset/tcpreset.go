@@ -93,7 +93,7 @@ func parseACK(b []byte) (ends Ends, acknowledged uint32, ok bool) {
 	case header.IPVersion(b) == header.IPv4Version && v4.TransportProtocol() == header.TCPProtocolNumber && v4.FragmentOffset() == 0:
 		from, to = v4.SourceAddress(), v4.DestinationAddress()
 		tcp = b[min(len(b), int(v4.HeaderLength())):]
-	case header.IPVersion(b) == header.IPv6Version && len(b) >= header.IPv6MinimumSize && v6.TransportProtocol() == header.TCPProtocolNumber:
+	case header.IPVersion(b) == header.IPv6Version && len(b) >= header.IPv6MinimumSize && v6.NextHeader() == uint8(header.TCPProtocolNumber):
 		from, to = v6.SourceAddress(), v6.DestinationAddress()
 		tcp = b[header.IPv6MinimumSize:]
 	}

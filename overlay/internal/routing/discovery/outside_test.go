@@ -20,7 +20,7 @@ func TestNameIsResolvedOutsideTheMeshIfTheResolverFails(t *testing.T) {
 	fails := func(err error) lookupFunc {
 		return func(context.Context, string) ([]netip.Addr, error) { return nil, err }
 	}
-	hangs := func(ctx context.Context, _ string) ([]netip.Addr, error) { //nolint:unparam // the signature of a lookup
+	hangs := func(ctx context.Context, _ string) ([]netip.Addr, error) {
 		<-ctx.Done()
 		return nil, ctx.Err()
 	}

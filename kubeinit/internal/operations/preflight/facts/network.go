@@ -158,17 +158,17 @@ func parseListener(line string) (Listener, error) {
 	if len(fields) < 5 {
 		return Listener{}, fmt.Errorf("%.80q is not a listener", line)
 	}
-	colon := strings.LastIndexByte(fields[3], ':')
-	if colon < 0 {
+	address, number, hasPort := strings.CutLast(fields[3], ":")
+	if !hasPort {
 		return Listener{}, fmt.Errorf("%.80q is not a listener", line)
 	}
-	port, err := strconv.ParseUint(fields[3][colon+1:], 10, 16)
+	port, err := strconv.ParseUint(number, 10, 16)
 	if err != nil {
 		return Listener{}, fmt.Errorf("%.80q has no port", line)
 	}
 	// ss prints "*" for a socket that listens on all addresses, and Addr then stays unspecified.
 	l := Listener{Port: uint16(port), Addr: netip.IPv6Unspecified()}
-	text, _, _ := strings.Cut(strings.Trim(fields[3][:colon], "[]"), "%")
+	text, _, _ := strings.Cut(strings.Trim(address, "[]"), "%")
 	text = strings.Trim(text, "[]") // In "[fe80::1]%eth0", the closing bracket precedes the interface.
 	if text != "*" {
 		if l.Addr, err = netip.ParseAddr(text); err != nil {
