@@ -33,7 +33,7 @@ func startControl(underlay string) (string, error) {
 		STUNPort: stun.LocalAddr().(*net.UDPAddr).Port, DERPPort: relay.Listener.Addr().(*net.TCPAddr).Port,
 	}
 	control := &testcontrol.Server{Logf: logger.Discard, DERPMap: &tailcfg.DERPMap{
-		Regions: map[int]*tailcfg.DERPRegion{1: {RegionID: 1, RegionCode: "bench", Nodes: []*tailcfg.DERPNode{node}}},
+		Regions: map[tailcfg.DERPRegionID]*tailcfg.DERPRegion{1: {RegionID: 1, RegionCode: "bench", Nodes: []*tailcfg.DERPNode{node}}},
 	}}
 	if control.HTTPTestServer, err = newServer(underlay, control); err != nil {
 		return "", err
