@@ -2,6 +2,7 @@ package core_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net/netip"
 	"os"
@@ -307,6 +308,39 @@ func TestUpgradeCopiesTheLocalAllowRulesOfAStrictGateway(t *testing.T) {
 			}
 		})
 	}
+}
+
+// An organisation that joined before the document is signed would count as present, and keep its access.
+func TestNoOrganisationIsInvitedBeforeTheDocumentIsSigned(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		w := upgradedWorld(t)
+		defer w.stop()
+		w.startStrict(2, "allow from any to any tcp 22")
+		w.start(1)
+		time.Sleep(2 * time.Minute) // virtual
+		w.lose(2)
+		w.start(0)
+		time.Sleep(20 * time.Second) // virtual; the issuer still waits for the local rules
+		request := core.TicketRequest{Site: "later", SitePrefix: "later-", Prefixes: mustPrefixes(t, "10.40.0.0/16")}
+		if _, err := w.meshes[0].Ticket(request); !errors.Is(err, core.ErrTicketRequest) || !strings.Contains(err.Error(), "local rules") {
+			t.Errorf("a ticket without a document: got %v, want a refusal with the reason", err)
+		}
+	})
+}
+
+func TestOrganisationThatIsInvitedAtTheUpgradeGetsNothing(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		w := upgradedWorld(t)
+		defer w.stop()
+		w.start(0)
+		later := w.foundOrganisation("later", 40)
+		time.Sleep(2 * time.Minute) // virtual
+		if w.admits(0, later) || carrier(w.meshes[0], "10.40.0.0/16") != "" {
+			t.Error("the organisation is admitted or imported")
+		}
+	})
 }
 
 func (w *world) startStrict(i int, acl ...string) {

@@ -2,6 +2,7 @@ package core
 
 import (
 	"cmp"
+	"context"
 	"encoding/hex"
 	"fmt"
 	"net/netip"
@@ -100,6 +101,9 @@ func ParseTicket(text string) (Ticket, error) {
 	return Ticket{Secret: meshtypes.NewSecret(text), parsed: t}, nil
 }
 
+// documentWait bounds the fetches from other members that precede the first document.
+const documentWait = 5 * time.Second
+
 // Ticket makes a ticket for a new gateway. As a rule, only this gateway redeems the ticket. The exception is a reusable
 // ephemeral ticket, which the other issuers of the organisation redeem while this gateway is down. Ticket waits up to five
 // seconds until these issuers have such a ticket, and otherwise logs a warning.
@@ -109,6 +113,14 @@ func ParseTicket(text string) (Ticket, error) {
 // Ticket returns ErrNotIssuer without an issuing key, ErrTicketRequest for a ticket that cannot work, and an *OverlapError
 // if another site holds one of the prefixes.
 func (m *Mesh) Ticket(req TicketRequest) (Ticket, error) {
+	// Without a document, a new organisation could connect, and the first document would keep that access.
+	if req.SitePrefix != "" && m.membership.Issuer() != nil {
+		ctx, cancel := context.WithTimeout(context.Background(), documentWait)
+		defer cancel()
+		if err := m.acl.EnsureDocument(ctx); err != nil {
+			return Ticket{}, fmt.Errorf("%w: this organisation is open to all others until it has a document: %w", ErrTicketRequest, err)
+		}
+	}
 	return wrapTicket(m.membership.NewTicket(req))
 }
 

@@ -211,6 +211,15 @@ func (s *Service) upgrade(ctx context.Context) error {
 	return s.sign(next, s.cfg.Policies.OfferOwn)
 }
 
+// EnsureDocument signs the upgraded document at once if that is still due, and returns an error if the organisation stays without it.
+func (s *Service) EnsureDocument(ctx context.Context) error {
+	err := s.upgrade(ctx)
+	if !needsUpgrade(s.cfg.Policies.Current()) {
+		return nil
+	}
+	return cmp.Or(err, s.checkSigner(), errors.New("a change of the ACL is in progress"))
+}
+
 // signedText returns the text of the policy for a document. It runs no tests, because the rules are in force already.
 func (s *Service) signedText(d meshtypes.Document) (string, error) {
 	f, err := s.parse(meshtypes.FileSource{}, d.ACL, s.mesh())
