@@ -1,12 +1,15 @@
 package core
 
 import (
+	"cmp"
 	"net/netip"
 	"slices"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/host/fw"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/engine"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/reconcile"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
 )
 
@@ -28,6 +31,31 @@ func UnlistedDestinations(s Status, attached []string, listed []netip.Prefix) ([
 	g := lastRelease(s, attached)
 	g.DNATTargets = targets
 	return slices.DeleteFunc(g.Unencrypted(facts), func(p netip.Prefix) bool { return cidr.CoveredBy(p, cidr.Normalize(listed)) }), nil
+}
+
+// HostResolvers returns the DNS servers of this host, which the imports of a gateway with DeviceTUN must not capture.
+func HostResolvers() []netip.Addr { return reconcile.ReadResolvers(reconcile.ResolverFiles) }
+
+// MissingImports takes the status and the document of a gateway of release 0.6.0. It returns the entries that the document
+// needs so that this release keeps the routes that contain one of the resolvers. accept is the next Config.Imports.
+func MissingImports(s Status, d Document, accept []Import, resolvers []netip.Addr) (missing []Import) {
+	old := engine.ImportFilter{Accept: accept, Declared: d.Imports, Founder: s.Mesh.Name, Organisation: s.Self.Organisation}
+	next := old
+	next.Resolvers = resolvers
+	for _, r := range s.Routes {
+		i := slices.IndexFunc(s.Peers, func(p PeerStatus) bool { return p.Gateway == r.Gateway && p.Site == r.Site })
+		if i < 0 {
+			continue
+		}
+		organisation := s.Peers[i].Organisation
+		imports := func(f engine.ImportFilter) bool {
+			return slices.Contains(f.AppendAccepted(nil, organisation, r.Prefix), r.Prefix)
+		}
+		if imports(old) && !imports(next) {
+			missing = append(missing, Import{Prefix: r.Prefix, From: cmp.Or(organisation, s.Mesh.Name)})
+		}
+	}
+	return missing
 }
 
 // StoreProtection writes what RestoreProtection needs into the store of a gateway of release 0.6.0 that runs on this host,

@@ -2,6 +2,7 @@ package command
 
 import (
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
 
@@ -60,6 +61,22 @@ func changedDefaults(s ctl.Status, p core.Policy, c *conf.Config) (steps []strin
 }
 
 func servesFile(o conf.OpenVPN) bool { return o.InPlace() && !o.Server.Source.Tunnel }
+
+// checkCertificateRules returns an error if a local rule exempts an OpenVPN client of another site from a later deny rule.
+// After the upgrade, such a rule matches no connection.
+func checkCertificateRules(site string, c *conf.Config) error {
+	for i, rule := range c.ACL {
+		words := strings.Fields(rule)
+		if len(words) < 3 || words[0] != "allow" || !hasRule(strings.Join(c.ACL[i:], "\n"), "deny") {
+			continue
+		}
+		if strings.HasPrefix(words[2], "cert:") && !strings.HasPrefix(words[2], "cert:"+site+"/") {
+			return fmt.Errorf("the local rule %q will admit only clients of this gateway; "+
+				"move it into the signed ACL, together with the deny rules after it", rule)
+		}
+	}
+	return nil
+}
 
 // checkServerRules returns an error if a deny rule may begin to apply to the clients of a server.conf.
 func checkServerRules(p core.Policy, c *conf.Config) error {

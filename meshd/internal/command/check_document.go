@@ -8,8 +8,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/miekg/dns"
-
+	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
 	"github.com/planetmesh/planetmesh/overlay/core"
 )
@@ -23,11 +22,28 @@ func checkDocumentUpgrade(ctx context.Context, client *ctl.Client, s ctl.Status,
 			local = slices.Concat(local, file.Outside)
 		}
 	}
-	var resolvers []string
-	if conf, err := dns.ClientConfigFromFile("/etc/resolv.conf"); err == nil {
-		resolvers = conf.Servers
+	return documentSteps(s, p), checkLocalAllowRules(p, local)
+}
+
+// checkResolverImports returns an error for each route that the upgrade may end because it contains one of the resolvers.
+// Only an issuer shows the document, so any other gateway must assume that no entry of the imports has "from".
+func checkResolverImports(ctx context.Context, client *ctl.Client, s ctl.Status, c *conf.Config, resolvers []netip.Addr) error {
+	anyOrganisation := core.Document{Imports: []core.Import{
+		{Prefix: netip.MustParsePrefix("0.0.0.0/0")}, {Prefix: netip.MustParsePrefix("::/0")},
+	}}
+	missing := core.MissingImports(s.Status, anyOrganisation, c.Imports, resolvers)
+	if len(missing) == 0 || c.Device != core.DeviceTUN {
+		return nil
 	}
-	return documentSteps(s, p, resolvers), checkLocalAllowRules(p, local)
+	if d, err := ctl.GetDocument.Do(ctx, client, ctl.None{}); err == nil {
+		missing = core.MissingImports(s.Status, d, c.Imports, resolvers)
+	}
+	var errs []error
+	for _, i := range missing {
+		errs = append(errs, fmt.Errorf("%v has a DNS server of this host, and stays imported only with the entry {prefix: %[1]v, from: %s}; "+
+			"add it to the imports in the organisation's file, or let the route end, and then restart meshd yourself", i.Prefix, i.From))
+	}
+	return errors.Join(errs...)
 }
 
 // checkLocalAllowRules returns an error if a local allow rule may override a signed deny rule, which ends with the upgrade.
@@ -42,8 +58,8 @@ func checkLocalAllowRules(p core.Policy, local []string) error {
 		"on the oldest issuer, run meshd export >organisation.yaml, copy those rules into its acl, and run meshd apply organisation.yaml")
 }
 
-// documentSteps returns what the operator must do because every organisation is closed. resolvers are the DNS servers of this host.
-func documentSteps(s ctl.Status, p core.Policy, resolvers []string) (steps []string) {
+// documentSteps returns what the operator must do because every organisation is closed.
+func documentSteps(s ctl.Status, p core.Policy) (steps []string) {
 	others := filterPeers(s, func(peer core.PeerStatus) bool { return peer.Organisation != s.Self.Organisation })
 	if len(others) > 0 && s.Self.Issuer {
 		steps = append(steps, "the upgraded issuer names the present organisations ("+otherOrganisations(s)+") and their "+
@@ -75,14 +91,6 @@ func documentSteps(s ctl.Status, p core.Policy, resolvers []string) (steps []str
 	if s.Self.Issuer && hasRule(p.Text, "allow") && !hasRule(p.Text, "deny") && len(others) == 0 {
 		steps = append(steps, `the ACL denies nothing, so its next change must end with "deny from any to any" or with `+
 			`"allow from org:`+p.Organisation+` to any"`)
-	}
-	for _, route := range s.Routes {
-		isOther := func(peer core.PeerStatus) bool { return peer.Gateway == route.Gateway && peer.Site == route.Site }
-		inRoute := func(server string) bool { addr, _ := netip.ParseAddr(server); return route.Prefix.Contains(addr) }
-		if len(p.Signers) > 0 && slices.ContainsFunc(others, isOther) && slices.ContainsFunc(resolvers, inRoute) {
-			steps = append(steps, route.Prefix.String()+" has a DNS server of this host, and stays imported only if "+
-				`its entry in imports has "from" with its organisation`)
-		}
 	}
 	return steps
 }

@@ -134,3 +134,21 @@ func TestCheckRefusesADenyRuleThatWillApplyToTheClientsOfAServerFile(t *testing.
 		}
 	}
 }
+
+func TestCheckRefusesALocalRuleForTheClientOfAnotherSite(t *testing.T) {
+	const about, status = `{"software": "meshd 0.6.0"}`, `{"self": {"compatibility": "0.5", "site": "lima"}}`
+	for acl, refused := range map[string]bool{
+		"[allow from cert:hq/anna to any, deny from any to any]":        true,
+		"[allow from cert:lima/anna to any, deny from any to any]":      false,
+		"[deny from any to any tcp 22, allow from cert:hq/anna to any]": false,
+	} {
+		root := newRoot()
+		root.SetArgs([]string{"check", "-", "--run", serveAnswers(t, about, status)})
+		root.SetIn(strings.NewReader("acl: " + acl))
+		root.SetOut(io.Discard)
+		root.SetErr(io.Discard)
+		if err := root.ExecuteContext(t.Context()); (err != nil) != refused {
+			t.Errorf("%s: got %v, want an error: %t", acl, err, refused)
+		}
+	}
+}

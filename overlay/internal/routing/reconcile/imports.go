@@ -45,16 +45,22 @@ func (c *Reconciler) importFilter() engine.ImportFilter {
 		return f
 	}
 	// A prefix that contains a DNS server of the host is a risk, because its route would capture the host's queries.
-	for _, file := range c.cfg.ResolverFiles {
+	f.Resolvers = ReadResolvers(c.cfg.ResolverFiles)
+	return f
+}
+
+// ReadResolvers returns the DNS servers in files that have the format of resolv.conf(5).
+func ReadResolvers(files []string) (resolvers []netip.Addr) {
+	for _, file := range files {
 		conf, err := dns.ClientConfigFromFile(file)
 		if err != nil { // then the host's resolver does not read it either
 			continue
 		}
 		for _, server := range conf.Servers {
 			if addr, err := netip.ParseAddr(server); err == nil {
-				f.Resolvers = append(f.Resolvers, addr.Unmap())
+				resolvers = append(resolvers, addr.Unmap())
 			}
 		}
 	}
-	return f
+	return resolvers
 }
