@@ -7,6 +7,7 @@ import (
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
+	"golang.org/x/sys/unix"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
@@ -30,7 +31,8 @@ const (
 // A packet takes this way through the chains:
 //   - "egress-hook" accepts the packets for the tunnels and for the inner interfaces (Egress.Inner), such as LANs.
 //     It sends all others to "egress".
-//   - "egress" accepts this host's encrypted packets and Egress.Unencrypted. It sends the packets for Egress.Mesh to "egress-named".
+//   - "egress" accepts this host's encrypted packets and Egress.Unencrypted, and drops ICMP redirects.
+//     It sends the packets for Egress.Mesh to "egress-named".
 //   - "egress-own" sends the packets from a tunnel to this site's own prefixes (Egress.Own) to "egress-named" too.
 //     It skips the uplinks behind which hosts of the site may be (Egress.IntoSite).
 //   - "egress-dnat" drops the requests from a tunnel that DNAT has sent to a private address, unless that address is
@@ -58,6 +60,14 @@ func egressChains(link string, d Desired, priority nftables.ChainPriority) []cha
 	for _, port := range e.Ports {
 		encrypted = append(encrypted, slices.Concat(matchUDPPort(sourcePort, port), matchLocal(true), accept()))
 	}
+	// The kernel sends a redirect before these rules drop the packet. A host beside the gateway would then send its packets
+	// for the mesh, or for the exit, straight to the uplink's router.
+	const redirect4, redirect6 = 5, 137 // RFC 792, RFC 4861
+	drop := withVerdict(expr.VerdictDrop)
+	redirects := slices.Concat(
+		oneRule(matchFamily(unix.NFPROTO_IPV4), matchICMPType(unix.IPPROTO_ICMP, redirect4), drop),
+		oneRule(matchFamily(unix.NFPROTO_IPV6), matchICMPType(unix.IPPROTO_ICMPV6, redirect6), drop),
+	)
 	var listed [][]expr.Any
 	for _, p := range e.Unencrypted {
 		listed = append(listed, slices.Concat(matchAddress(p, destination), accept()))
@@ -79,7 +89,7 @@ func egressChains(link string, d Desired, priority nftables.ChainPriority) []cha
 	private := slices.DeleteFunc(slices.Clone(e.Mesh), func(p netip.Prefix) bool { return !cidr.CoveredBy(p, site.Private) })
 	public := slices.DeleteFunc(slices.Clone(e.Mesh), func(p netip.Prefix) bool { return cidr.CoveredBy(p, site.Private) })
 	ranges := slices.DeleteFunc(slices.Clone(site.Private), func(p netip.Prefix) bool { return !slices.ContainsFunc(private, p.Overlaps) })
-	chain("egress", encrypted, listed, fromTunnel, toEach(public, "egress-named"), toEach(ranges, "egress-private"))
+	chain("egress", encrypted, redirects, listed, fromTunnel, toEach(public, "egress-named"), toEach(ranges, "egress-private"))
 	chain("egress-private", toEach(private, "egress-named"))
 
 	var exceptions [][]expr.Any

@@ -119,3 +119,25 @@ func TestTranslatedPacketsFromATunnelNeedARouteToAPrivateAddress(t *testing.T) {
 		t.Error("a private client behind the uplink gets no reply from a port that is forwarded into the mesh")
 	}
 }
+
+// lan0 is the uplink here. Without the rule, the LAN's host would send to the router from then on, past the gateway.
+func TestGatewayRedirectsNoHostOnAnUplink(t *testing.T) {
+	if !isolated(t) {
+		return
+	}
+	lan, _ := newWorld(t)
+	sh(t, `ip neighbour add 192.168.10.9 lladdr 02:00:00:00:00:09 dev lan0; ip route add 172.20.0.0/24 via 192.168.10.9
+		ip neighbour add fe80::9 lladdr 02:00:00:00:00:09 dev lan0; ip route add fd30::/64 via fe80::9 dev lan0
+		sysctl -qw net.ipv4.conf.all.send_redirects=1 net.ipv4.icmp_ratelimit=0 net.ipv6.icmp.ratelimit=0`)
+	lan.sh(t, `nft 'table inet seen { counter v4 {}; counter v6 {}; chain c { type filter hook prerouting priority 0
+		icmp type redirect counter name v4 drop; icmpv6 type nd-redirect counter name v6 drop; }; }'`)
+	f := mustOpen(t, "pm0")
+	mesh := []netip.Prefix{netip.MustParsePrefix("172.20.0.0/24")}
+	const send = "ping -c1 -W0.2 172.20.0.1 || true; ping -c1 -W0.2 fd30::1 || true; "
+	mustApply(t, f, Desired{Egress: Egress{Uplinks: []string{"lan0"}, Mesh: mesh}})
+	lan.sh(t, send+"test $(nft list counters | grep -c 'packets 0 ') = 2")
+
+	// The control: on an inner interface, both redirects arrive.
+	mustApply(t, f, Desired{Egress: Egress{Inner: []string{"lan0"}, Mesh: mesh}})
+	lan.sh(t, "for i in $(seq 50); do "+send+"nft list counters | grep -q 'packets 0 ' || exit 0; done; exit 1")
+}
