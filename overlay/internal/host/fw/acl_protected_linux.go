@@ -21,6 +21,7 @@ type protectedACL struct {
 	digest  string      // identifies the content of the table; "" after an error, so that the next update tries again
 	content content     // describes the chains of the table; nil after an error
 	err     error       // the error of the last update; see Unprotected
+	placed  uint32      // the generation ID of the ruleset at the last moveProtectedBack
 }
 
 // updateProtected creates or replaces the owned table as d requires. It stores an error in f.protected.err.

@@ -181,7 +181,11 @@ func (f *Firewall) apply(d Desired) error {
 	if err != nil {
 		return err
 	}
-	return errors.Join(f.updateKillSwitch(d.KillSwitch), f.applyMain(d, have), f.removeSavedCopies(have.savedCopies))
+	err = errors.Join(f.updateKillSwitch(d.KillSwitch), f.applyMain(d, have), f.removeSavedCopies(have.savedCopies))
+	if err == nil {
+		f.moveProtectedBack(d)
+	}
+	return err
 }
 
 // applyMain makes the main table as desired. It compares tables by the comments of their rules (content_linux.go).

@@ -23,6 +23,29 @@ import (
 // has 24 to 39 bytes, a copy of the name lands there, and the output breaks off.
 func ownedName(name string) string { return fmt.Sprintf("%-40s ", name) }
 
+// moveProtectedBack creates the owned table again, in one transaction, if the kernel lists it first. In that position the freed
+// memory of nft 1.0.6 is reused in another order, and its JSON breaks off with any name. The main table must exist.
+func (f *Firewall) moveProtectedBack(d Desired) {
+	p := &f.protected
+	if p.err != nil || p.placed == f.snapshot.id {
+		return
+	}
+	c, err := f.conn()
+	if err != nil {
+		return // the next call tries again
+	}
+	tables, err := c.ListTables()
+	if err != nil {
+		return
+	}
+	if len(tables) > 1 && tables[0].Name == p.table.name {
+		p.digest = ""
+		p.content = nil
+		f.updateProtected(d)
+	}
+	p.placed = f.snapshot.id
+}
+
 // acceptInCopy returns a rule that matches no packet, while a saved copy of the rule accepts every packet.
 //
 // The zeros in the first 128-bit register overwrite the length of the packet in the second 32-bit register. nft does not

@@ -111,6 +111,27 @@ func TestSavedRulesetLoadsAndLeavesNoOldRules(t *testing.T) {
 	}
 }
 
+// Whether nft 1.0.6 breaks off depends on its heap, so the test checks the order itself.
+func TestOwnedTableIsNeverListedFirst(t *testing.T) {
+	if !isolated(t) {
+		return
+	}
+	f := mustOpen(t, "pm0")
+	mustApply(t, f, withAllFeatures(t))
+	for _, change := range []string{"true", "nft flush ruleset", "nft flush ruleset; nft add table ip own", "nft delete table ip own"} {
+		sh(t, change)
+		err := f.Repair()
+		first, _, _ := strings.Cut(sh(t, "nft list tables"), "\n")
+		if err != nil || strings.Contains(first, protectedPrefix("pm0")) {
+			t.Errorf("after %q, the first is %q, and Repair returns %v", change, first, err)
+		}
+		before := sh(t, "nft -a list ruleset")
+		if err := f.Repair(); err != nil || sh(t, "nft -a list ruleset") != before {
+			t.Errorf("after %q, a second Repair has changed the ruleset, and returns %v", change, err)
+		}
+	}
+}
+
 // The gateway has the overlay interface pm9 here, so the interface pm0 of the world is an uplink.
 func TestSavedCopyOfTheProtectionDropsNothing(t *testing.T) {
 	if !isolated(t) {
