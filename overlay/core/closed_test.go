@@ -182,6 +182,26 @@ func TestRemovedIssuerAdmitsNoSite(t *testing.T) {
 	})
 }
 
+func TestIssuerThatKnowsOfItsRemovalRefusesTickets(t *testing.T) {
+	t.Parallel()
+	withTwoIssuers(t, func(t *testing.T, w *world) {
+		request := core.TicketRequest{Site: "late", Prefixes: mustPrefixes(t, "10.9.0.0/16")}
+		ticket, err := w.meshes[1].Ticket(request)
+		w.must(err)
+		_, err = w.issuer(0).Remove("gw-site1")
+		w.must(err)
+		time.Sleep(time.Minute) // virtual
+		i := w.oneMore()
+		if _, err := w.join(i, w.stores[i], ticket); err == nil || !strings.Contains(err.Error(), "was removed") {
+			t.Errorf("the join: got %v, want a refusal that names the removal", err)
+		}
+		request = core.TicketRequest{Site: "later", Prefixes: mustPrefixes(t, "10.10.0.0/16")}
+		if _, err := w.meshes[1].Ticket(request); err == nil || !strings.Contains(err.Error(), "was removed") {
+			t.Errorf("a new ticket: got %v, want a refusal that names the removal", err)
+		}
+	})
+}
+
 // The remaining issuer has the earlier certificates of the members, so it answers their probes, and yet refuses their streams.
 func TestMembersThatARemovedIssuerHasRenewedReturn(t *testing.T) {
 	t.Parallel()

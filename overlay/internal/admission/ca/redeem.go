@@ -34,7 +34,10 @@ func (i *Issuer) Redeem(sealed []byte, self *state.Identity, policy []byte, now 
 	if err != nil {
 		return nil, false, err
 	}
-	reply, admitted := i.decide(req, now)
+	reply := refuse(errRemovedIssuer.Error())
+	if !i.IsRevoked(self.Certificate().Identity) {
+		reply, admitted = i.decide(req, now)
+	}
 	if isRefusal(reply) {
 		i.cfg.Listener.TicketRefused(fmt.Sprintf("ticket %.4x: %s", req.TicketID[:], reply.Reason))
 	}
@@ -88,6 +91,9 @@ func (i *Issuer) decide(req *trust.EnrolRequest, now time.Time) (reply trust.Enr
 
 // isRefusal reports whether a reply refuses the request. Every reply that admits a gateway or an organisation has a delegation.
 func isRefusal(reply trust.EnrolReply) bool { return reply.Delegation == nil }
+
+// errRemovedIssuer says that peers would reject the certificates of this issuer.
+var errRemovedIssuer = errors.New("the issuer was removed from the mesh; get a new ticket from another issuer")
 
 // errRefused makes update discard the changes of a request that is refused.
 var errRefused = errors.New("refused")

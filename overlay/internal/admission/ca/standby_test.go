@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
-	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state/statetest"
 	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
@@ -72,7 +71,8 @@ func TestStandbyGetsTheKeyThatItsRowLacks(t *testing.T) {
 	ticket := f.ticketFor(ci(2, "10.200.0.0/24"))
 	other.wantNoJoin("an owner that has forgotten the ticket", ticket, trust.EnrolUnknownTicket)
 	sealed := statetest.Must(trust.SealRequest(ticket.Parsed, newKeys().Identity, statetest.Must(ecdh.X25519().GenerateKey(rand.Reader))))
-	self := &state.Identity{Mesh: f.local.Self.Mesh, Keys: newKeys()}
+	self := newFounder(t).local.Self // has other keys than the owner of the ticket
+	self.Mesh = f.local.Self.Mesh
 	withoutKeys := bytes.ReplaceAll(statetest.Must(f.Page(FirstPage)), []byte(`"standby"`), []byte(`"unknown"`))
 	statetest.Must(other.Merge(withoutKeys))
 	if _, _, err := other.Redeem(sealed, self, nil, f.now); err == nil || other.IsStandby(sealed) {

@@ -52,6 +52,9 @@ func NewTicketOffline(store meshtypes.Store, req meshtypes.TicketRequest, seeds 
 func (i *Issuer) NewTicket(
 	req meshtypes.TicketRequest, self *state.Identity, seeds []netip.AddrPort, now time.Time, seedNames ...string,
 ) (Ticket, error) {
+	if i.IsRevoked(self.Certificate().Identity) {
+		return Ticket{}, errRemovedIssuer
+	}
 	entry, err := ticketRow(req, i.delegation, i.cfg.Root.ID(), now)
 	if err != nil {
 		return Ticket{}, err
