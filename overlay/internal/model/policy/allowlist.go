@@ -15,9 +15,13 @@ func (f *File) CheckAllowRules(m Mesh) error {
 	for i, r := range f.Rules {
 		hasEffect[r.Line] = hasEffect[r.Line] || !r.Allow || l.overridesDefault(r) || l.isDecidedAfter(r, f.Rules[i:])
 	}
-	for _, r := range f.Rules {
+	for i, r := range f.Rules {
 		if hasEffect[r.Line] {
 			continue
+		}
+		denials := slices.DeleteFunc(slices.Clone(f.Rules[:i]), func(earlier Rule) bool { return earlier.Allow })
+		if shadow := l.checkShadowed(r, denials); shadow != "" {
+			return fmt.Errorf("%s:%d: the rule changes nothing, because %s; move the rule before that line", f.Name, r.Line, shadow)
 		}
 		deny, allow := "deny from any to any", "allow from org:"+m.Organisation+" to any"
 		if r.Outbound {

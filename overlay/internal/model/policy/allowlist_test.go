@@ -18,6 +18,7 @@ func TestAllowRuleThatChangesNothingIsRefused(t *testing.T) {
 		{text: "allow from site:s1 to any tcp 443\ndeny from any to any udp", want: inbound},
 		{text: "allow from site:s1 to any\ndeny from site:s0 to any", want: inbound},
 		{text: "deny from any to any tcp 22\nallow from site:s1 to any", want: inbound},
+		{text: "deny from site:s1 to any\nallow from site:s1 to site:s0 tcp 443", want: "line 1 comes first"},
 		{text: "allow from any to any tcp 443", alone: true, want: inbound},
 		{text: "allow from org:eth to any", open: true, want: inbound},
 		{text: "outbound allow from any to org:eth\ndeny from any to any", want: outbound},
