@@ -35,6 +35,8 @@ type RefusedStatus struct {
 	Gateway string       `json:"gateway"`
 	Reason  string       `json:"reason"`
 	Command string       `json:"command,omitempty"` // deletes the colliding static route of this host
+	// Pushed says that the colliding route comes from DHCP or a router advertisement.
+	Pushed bool `json:"pushed,omitempty"`
 	// Filtered says that Config.Accept, Config.Imports or Config.Strict refuses the route, and that nothing collides.
 	Filtered bool `json:"filtered,omitempty"`
 	// ToImport says how to import a route that is Filtered.
@@ -87,6 +89,7 @@ func (m *Mesh) addRoutes(s *Status) {
 		hostRoute, collides := facts.Collision(r.Prefix)
 		if collides && hostRoute.Prefix == r.Prefix && !m.reconciler.Site().IsTunnelRoute(hostRoute.Interface, r.Prefix) {
 			refused.Command = hostRoute.DeleteCommand()
+			refused.Pushed = hostRoute.IsPushed()
 		}
 		s.Refused = append(s.Refused, refused)
 	}

@@ -107,3 +107,10 @@ func TestMTUCommandLeavesAValidConfiguration(t *testing.T) {
 		}
 	}
 }
+
+func TestCollisionWithAPushedRouteNamesDHCP(t *testing.T) {
+	found := OfRoutes(nil, []core.RefusedStatus{{Pushed: true}})
+	if len(found) != 1 || !strings.Contains(found[0].Fix, "DHCP") {
+		t.Errorf("got %+v, want a fix that names DHCP", found)
+	}
+}

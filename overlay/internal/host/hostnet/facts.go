@@ -148,6 +148,10 @@ func protocolName(p int) string {
 // isStatic reports whether a protocol is that of routes which an operator adds: RTPROT_BOOT or RTPROT_STATIC.
 func isStatic(protocol int) bool { return protocol == 3 || protocol == 4 }
 
+// IsPushed reports whether the route is marked as one of a router advertisement or of DHCP (RTPROT_RA and RTPROT_DHCP of
+// rtnetlink.h). Some DHCP clients set no such mark, so the lack of it is no consent of the operator.
+func (r HostRoute) IsPushed() bool { return r.Protocol == 9 || r.Protocol == 16 }
+
 // isDynamic reports whether a protocol is that of a routing daemon: zebra, BIRD, Babel, or one of FRRouting's
 // (include/uapi/linux/rtnetlink.h, and iproute2's rt_protos).
 func isDynamic(protocol int) bool {

@@ -49,12 +49,6 @@ func (g LastRelease) StoreProtection(dir string, unencrypted []netip.Prefix) err
 	return storeProtection(dir, protection{Interface: g.Interface, Unreachable: unreachable, Egress: e})
 }
 
-// RTPROT_RA and RTPROT_DHCP of rtnetlink.h. Release 0.6.0 has already dropped the packets of such routes.
-const (
-	protocolRA   = 9
-	protocolDHCP = 16
-)
-
 // Unencrypted returns the destinations that the gateway reaches through an uplink now, and that this release reaches only
 // if Config.Unencrypted lists them.
 func (g LastRelease) Unencrypted(facts hostnet.Facts) (needed []netip.Prefix) {
@@ -67,7 +61,7 @@ func (g LastRelease) Unencrypted(facts hostnet.Facts) (needed []netip.Prefix) {
 	// DNAT to a public address needs no entry.
 	targets := cidr.Intersect(g.DNATTargets, site.Private)
 	for _, r := range routes {
-		isPushed := r.Protocol == protocolRA || r.Protocol == protocolDHCP
+		isPushed := r.IsPushed() // release 0.6.0 has already dropped the packets of such a route
 		leadsToProvider := slices.Contains(uplinks, r.Interface) && !staysInSite(facts, r, uplinks, g.Granted)
 		if !isPushed || !leadsToProvider {
 			routed = append(routed, r.Prefix)
