@@ -476,7 +476,7 @@ var (
 	})
 	RouteOverride = declare(routeSubject, Check{
 		name:  "route-override",
-		cause: "A route of this host takes a part of a prefix away from the mesh.",
+		cause: "A route of this host, or the subnet of an uplink, takes a part of a prefix away from the mesh.",
 		fix:   "Delete the route, unless those hosts are meant to be reached without the mesh.",
 	})
 	PolicyRouting = declare(routeSubject, Check{
@@ -492,7 +492,7 @@ var (
 	})
 	LeakDropped = declare(routeSubject, Check{
 		name:   "leak-dropped",
-		cause:  "This host routes some packets for other sites to an uplink, where meshd drops them.",
+		cause:  "This host routes some packets for other sites, or all announced networks, to an uplink, where meshd drops them.",
 		fix:    "Remove the route or rule that diverts them. If they belong on a private line, list their destination under `unencrypted`.",
 		effect: FailsAsWarning,
 	})

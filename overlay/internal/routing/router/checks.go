@@ -58,7 +58,7 @@ func (h *kernel) check() {
 	report.Set(check.RPFilter, c.reversePath()...)
 	report.Set(check.Conntrack, c.conntrack()...)
 	report.Set(check.UplinkDown, c.downUplinks()...)
-	report.Set(check.RouteOverride, c.overrides()...)
+	report.Set(check.RouteOverride, slices.Concat(c.uplinkSubnets(h.grantedOnHost(*want)), c.overrides())...)
 }
 
 // hostChecks finds the settings and routes of the host that keep packets from or to the mesh from passing. Each check only
@@ -349,6 +349,28 @@ func linkUpCommand(link string) string {
 
 // maxOverrides bounds the findings about static routes, of which a router may have thousands.
 const maxOverrides = 8
+
+// uplinkSubnets finds the subnets of an uplink that lie within a prefix of another site. The egress rules let their packets
+// leave unencrypted, because the LAN may need the provider's router there, but a DHCP server chooses such a subnet.
+func (c hostChecks) uplinkSubnets(granted []netip.Prefix) (found []finding.Finding) {
+	for _, name := range hostnet.Links(c.facts.AllUplinks()) {
+		link, _ := c.facts.Interface(name)
+		for _, a := range link.Addresses {
+			subnet := a.Prefix.Masked()
+			route := longestCovering(c.want.Routes, subnet)
+			isChosen := cidr.CoveredBy(subnet, granted) || cidr.CoveredBy(subnet, c.facts.Unencrypted)
+			if !route.IsValid() || subnet.IsSingleIP() || isChosen || link.VPN {
+				continue
+			}
+			found = append(found, finding.Finding{
+				Cause: fmt.Sprintf("the subnet %v of the uplink %s lies within %v of another site, "+
+					"so packets for that part leave unencrypted", subnet, name, route),
+				Fix: "renumber the uplink's network; if the other site does not use that part, list it under unencrypted in meshd.yaml",
+			})
+		}
+	}
+	return found
+}
 
 // overrides finds static routes for a part of a prefix of the mesh. Host routes are left out: they are the usual way
 // to reach a gateway inside a routed subnet.

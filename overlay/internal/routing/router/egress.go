@@ -54,9 +54,14 @@ func withExceptions(e fw.Egress, facts hostnet.Facts, granted, attached []netip.
 	return e
 }
 
-// uplinksSeen returns the interfaces that have a default route in any table, or had such a route during this run.
-// The egress rules are then already in place when a line comes back.
+// uplinksSeen returns the interfaces that have a default route in any table, or had such a route since the last cleanup.
+// The egress rules are then already in place when a line comes back, and a lease without a default route does not end them.
 func (h *kernel) uplinksSeen(facts hostnet.Facts) []string {
+	if !h.leaks.hasStoredUplinks {
+		stored, _ := readProtection(h.cfg.Dir) // Apply replaces a damaged file
+		h.uplinks = stored.Egress.Uplinks
+		h.leaks.hasStoredUplinks = true
+	}
 	h.uplinks = slices.Concat(h.uplinks, hostnet.Links(facts.AllUplinks()))
 	slices.Sort(h.uplinks)
 	h.uplinks = slices.Compact(h.uplinks)
@@ -180,4 +185,24 @@ func staysInSite(facts hostnet.Facts, r hostnet.HostRoute, uplinks []string, gra
 	}
 	link, _ := facts.Interface(r.Interface)
 	return link.VPN || facts.IsConnected(r) || hasSiteRouter(facts, r, granted) || slices.Contains(facts.LAN, r)
+}
+
+// strandedNetworks returns the announced networks if the egress rules drop the decrypted packets for all of them, and otherwise nil.
+// Single addresses do not count. The prefixes have the addresses on the host.
+func strandedNetworks(facts hostnet.Facts, announced, granted []netip.Prefix) []netip.Prefix {
+	uplinks := hostnet.Links(facts.AllUplinks())
+	leadsIntoSite := func(r hostnet.HostRoute) bool {
+		isInner := r.Interface != "" && !slices.Contains(uplinks, r.Interface)
+		return isInner || staysInSite(facts, r, uplinks, granted)
+	}
+	isReached := func(p netip.Prefix) bool {
+		hasAddress := slices.ContainsFunc(hostAddresses(facts), func(a fw.Subnet) bool { return p.Overlaps(a.Prefix) })
+		isListed := slices.ContainsFunc(facts.Unencrypted, p.Overlaps)
+		return hasAddress || isListed || slices.ContainsFunc(slices.Concat(facts.SpecificRoutes(p), facts.SummaryRoutes(p)), leadsIntoSite)
+	}
+	networks := slices.DeleteFunc(slices.Clone(announced), netip.Prefix.IsSingleIP)
+	if len(uplinksIntoSite(facts, granted)) > 0 || slices.ContainsFunc(networks, isReached) {
+		return nil
+	}
+	return networks
 }

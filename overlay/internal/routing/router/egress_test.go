@@ -97,6 +97,55 @@ func TestLastingDropsAreAWarningBesideOtherTraffic(t *testing.T) {
 	}
 }
 
+func TestSiteIsStrandedOnlyIfNoAnnouncedNetworkIsReached(t *testing.T) {
+	announced := prefixes("10.2.0.0/24", "10.2.9.9/32")
+	for name, tt := range map[string]struct {
+		link, address string // of the route for the network, and of the loopback interface
+		granted       []netip.Prefix
+		unencrypted   []netip.Prefix
+		stranded      bool
+	}{
+		"behind a transit network": {link: "eth0", address: "10.2.9.9/32", stranded: true},
+		"listed":                   {link: "eth0", address: "10.2.9.9/32", unencrypted: announced},
+		"the router is granted":    {link: "eth0", address: "10.2.9.9/32", granted: prefixes("172.16.0.0/30")},
+		"on an inner interface":    {link: "lan0", address: "10.2.9.9/32"},
+		"an address of the host":   {link: "eth0", address: "10.2.0.1/32"},
+	} {
+		router := netip.MustParseAddr("172.16.0.1")
+		facts := hostnet.Facts{
+			Interfaces:  []hostnet.Interface{card("eth0", "172.16.0.2/30"), card("lan0"), card("lo", tt.address)},
+			Unencrypted: tt.unencrypted,
+			Routes: hostnet.NewRouteTable(hostnet.HostRoute{Prefix: everywhere[0], Interface: "eth0", NextHop: router},
+				hostnet.HostRoute{Prefix: announced[0], Interface: tt.link, NextHop: router}),
+		}
+		if got := strandedNetworks(facts, announced, tt.granted); slices.Equal(got, announced[:1]) != tt.stranded {
+			t.Errorf("%s: got %v, want the network: %t", name, got, tt.stranded)
+		}
+	}
+}
+
+func TestUplinkSubnetWithinAnotherSiteIsAWarning(t *testing.T) {
+	subnet := prefixes("10.3.0.0/25")
+	for name, tt := range map[string]struct {
+		routes, granted, unencrypted []netip.Prefix
+		want                         int
+	}{
+		"within another site": {routes: prefixes("10.3.0.0/24"), want: 1},
+		"elsewhere":           {routes: prefixes("10.4.0.0/24")},
+		"granted":             {routes: prefixes("10.0.0.0/8"), granted: subnet},
+		"listed":              {routes: prefixes("10.0.0.0/8"), unencrypted: subnet},
+	} {
+		c := hostChecks{want: State{Routes: tt.routes}, facts: hostnet.Facts{
+			Interfaces:  []hostnet.Interface{card("wan0", "10.3.0.77/25")},
+			Routes:      hostnet.NewRouteTable(hostnet.HostRoute{Prefix: everywhere[0], Interface: "wan0"}),
+			Unencrypted: tt.unencrypted,
+		}}
+		if got := c.uplinkSubnets(tt.granted); len(got) != tt.want {
+			t.Errorf("%s: got %v, want %d warnings", name, got, tt.want)
+		}
+	}
+}
+
 func TestRouteOnAnUplinkPermitsOnlyItsOwnNetworkAndTheSite(t *testing.T) {
 	const static, ra, dhcp, bgp = 4, 9, 16, 186
 	for name, tt := range map[string]struct {

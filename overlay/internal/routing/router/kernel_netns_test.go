@@ -141,6 +141,29 @@ func TestBridgeThatBecomesAnUplinkPassesNothingBeforeTheNextApply(t *testing.T) 
 	})
 }
 
+// A DHCP server decides whether a lease has a default route.
+func TestUplinkOfTheLastRunStaysAnUplinkWithoutADefaultRoute(t *testing.T) {
+	inNamespace(t, Config{}, func(cfg Config, want State) error {
+		want.Held = func() []netip.Prefix { return prefixes("10.2.0.0/24") }
+		h, err := Open(cfg)
+		if err != nil {
+			return err
+		}
+		lease := exec.Command("sh", "-ec", "ip route del default; ip route add 10.2.0.0/25 via 10.1.0.254 proto dhcp")
+		if err := errors.Join(h.Apply(t.Context(), want), h.Close(true), lease.Run()); err != nil {
+			return err
+		}
+		if h, err = Open(cfg); err != nil {
+			return err
+		}
+		err = h.Apply(t.Context(), want)
+		if exchange(netip.MustParseAddrPort("10.1.0.1:5000"), netip.MustParseAddrPort("10.2.0.5:53"), false) == nil {
+			t.Error("a datagram for another site has left through the uplink")
+		}
+		return errors.Join(err, h.Close(false))
+	})
+}
+
 // otherPort is the Port of a gateway whose port has changed.
 type otherPort struct{ alone }
 

@@ -23,6 +23,8 @@ type leakGuard struct {
 	stale  *staleFlows
 	routes []netip.Prefix // the unreachable routes of the last Apply, ascending
 
+	hasStoredUplinks bool // uplinksSeen has read the uplinks of the last run
+
 	// inherited are the unreachable routes of an earlier run that no known grant explains. A state directory from a backup
 	// lacks the newest grants, so these routes stay until the peers have had time to send their records.
 	inherited []netip.Prefix

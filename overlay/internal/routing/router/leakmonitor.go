@@ -3,11 +3,13 @@ package router
 import (
 	"context"
 	"fmt"
+	"net/netip"
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/fw"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 )
 
@@ -17,6 +19,7 @@ import (
 //   - Forwarded packets are dropped, and none enters the overlay: the site is cut off (check.LeakBlocked).
 //   - Forwarded packets are dropped in successive samples, while others pass: a part is cut off (check.LeakDropped).
 //   - Decrypted packets are dropped: their destination has no route into the site (check.LANUnrouted).
+//     If no announced network has such a route, the site is unreachable (check.LeakDropped).
 type leakMonitor struct {
 	leaks            fw.Leaks  // the drop counters of the last sample
 	entered          int64     // the packets that had entered the overlay at the last sample (fw.Routed.Out)
@@ -100,7 +103,19 @@ func (h *kernel) watchLeaks(ctx context.Context) {
 					"if they belong on a private line, list their destination under unencrypted in meshd.yaml",
 			})
 		}
-		if time.Since(m.lastUnrouted) < transitMemory {
+		var stranded []netip.Prefix
+		dropsDecrypted := time.Since(m.lastUnrouted) < transitMemory
+		if want := h.applied.Load(); want != nil && dropsDecrypted {
+			stranded = strandedNetworks(h.Facts(), h.mapped(*want).Behind(want.Announced), h.grantedOnHost(*want))
+		}
+		if len(stranded) > 0 {
+			partly = append(partly, finding.Finding{
+				Cause: "this host routes all announced networks to an uplink whose router has no granted address, " +
+					"so meshd drops the packets from other sites",
+				Fix: fmt.Sprintf("if these networks are behind that router, add them to meshd.yaml, and restart meshd: unencrypted: [%s]",
+					cidr.Join(stranded)),
+			})
+		} else if dropsDecrypted {
 			unrouted = append(unrouted, finding.Finding{
 				Note: true,
 				Cause: "other sites send to announced addresses, or through DNAT to private addresses, " +
