@@ -7,9 +7,7 @@ import (
 	"io"
 	"os"
 	"os/signal"
-	"runtime/debug"
 	"syscall"
-	"time"
 
 	"github.com/spf13/cobra"
 
@@ -18,18 +16,6 @@ import (
 	"github.com/planetmesh/planetmesh/meshd/internal/daemon"
 	"github.com/planetmesh/planetmesh/meshd/internal/systemd"
 	"github.com/planetmesh/planetmesh/overlay/core"
-)
-
-// gcPercent replaces the default GOGC of 100, to save memory. Most of the heap is buffer space for the largest packets.
-// That space is never touched, and so takes no physical memory. The default would let garbage grow to the size of that
-// heap, and garbage does take memory. Forwarding allocates nothing, so the low value does not slow it down.
-const gcPercent = 15
-
-// The daemon uses startGCPercent for its first startTime. While the heap grows from nothing, gcPercent would cause nine
-// collections. Packets would wait for these collections when the daemon takes over from a previous process.
-const (
-	startGCPercent = 400
-	startTime      = time.Second
 )
 
 func newRun() *cobra.Command {
@@ -68,9 +54,9 @@ an ordinary user without --state and without a configuration.`,
 				return err
 			}
 			if c.Device == core.DeviceTUN && c.Datapath != core.DatapathWireGuardGo && os.Getenv("GOGC") == "" {
-				debug.SetGCPercent(startGCPercent)
-				lowerGCPercent := time.AfterFunc(startTime, func() { debug.SetGCPercent(gcPercent) })
-				defer lowerGCPercent.Stop()
+				ctx, stop := context.WithCancel(cmd.Context())
+				defer stop()
+				go paceCollector(ctx) // ends with ctx
 			}
 			p.dir = c.State // for the hints; flags.load has only set it in a copy of p
 			if err := joinFromEnvironment(cmd, &p, c); err != nil {
