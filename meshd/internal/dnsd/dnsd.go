@@ -62,6 +62,7 @@ type Server struct {
 	listeners   map[netip.AddrPort]*listener // by the address that clients use
 	redirection redirection
 	occupied    map[netip.AddrPort]bool // the addresses on which another DNS server was seen since the last Set
+	scanned     time.Time               // when the sockets of other DNS servers were last read; zero if that is due
 	resolved    resolved
 }
 
@@ -146,6 +147,13 @@ func (s *Server) apply(ctx context.Context, c conf.DNS, changed bool) {
 	if changed {
 		s.hosts.read = nil            // read the hosts file again
 		s.resolved.next = time.Time{} // end the pause after a failure
+	}
+	pause := interval
+	if s.isDefault(c) {
+		pause = defaultInterval
+	}
+	if changed || time.Since(s.scanned) >= pause {
+		s.scanned = time.Time{}
 	}
 	names, found := s.hosts.names(c)
 	// Between two calls of Set, only the names from the hosts file can change.

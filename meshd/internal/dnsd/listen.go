@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"syscall"
+	"time"
 
 	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
@@ -75,8 +76,11 @@ func (s *Server) listen(ctx context.Context, c conf.DNS) (found []core.Finding) 
 // port 53 at present. With redirection, meshd itself has no socket on port 53, so each busy address becomes occupied.
 // Without redirection, busy only selects the error that open returns for an occupied address.
 func (s *Server) yieldToOtherServers(want []netip.AddrPort, redirected bool) (busy []netip.AddrPort) {
-	if redirected || len(s.occupied) > 0 {
+	// Reading the kernel's whole table of sockets takes milliseconds, so a change of the host alone does not repeat it.
+	lacksListener := slices.ContainsFunc(want, func(at netip.AddrPort) bool { return s.listeners[at] == nil })
+	if (redirected || len(s.occupied) > 0) && (lacksListener || s.scanned.IsZero()) {
 		busy = inUse(want)
+		s.scanned = time.Now()
 	}
 	if redirected {
 		for _, at := range busy {
