@@ -185,7 +185,7 @@ func (m *Mesh) start() {
 		{"reconcile", m.reconciler.Run},
 		{"publish", m.publisher.Run},
 		{"save", m.saver.Run},
-		{"save audit log", m.report.AuditSaver().Run},
+		{"save audit log", m.saveAuditLog},
 		{"anti-entropy", m.antiEntropy.Run},
 		{"state repair", m.repairState},
 		{"leaves", m.leaves.Run},
@@ -244,6 +244,13 @@ func (m *Mesh) start() {
 func (m *Mesh) save() error {
 	m.self.UpdateInventory()
 	return cmp.Or(m.self.Flush(), m.registry.Save(), m.peers.Save(), m.self.SaveTime())
+}
+
+// saveAuditLog stores the audit log until ctx ends.
+func (m *Mesh) saveAuditLog(ctx context.Context) error {
+	saver := m.report.AuditSaver()
+	saver.Pause = m.saver.Pause // a large or overloaded mesh has many events
+	return saver.Run(ctx)
 }
 
 // finish saves the state, undoes Open in reverse order and wakes Wait. cause is the error that has ended the loops,

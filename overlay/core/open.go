@@ -67,6 +67,7 @@ func openOn(ctx context.Context, cfg Config, p platform) (*Mesh, error) {
 }
 
 func newMesh(ctx context.Context, cfg Config) *Mesh {
+	control := budget.New()
 	m := &Mesh{
 		cfg:      cfg,
 		hooks:    simhook.FromContext(ctx),
@@ -74,8 +75,8 @@ func newMesh(ctx context.Context, cfg Config) *Mesh {
 		stopped:  make(chan struct{}),
 		finished: make(chan struct{}),
 		lans:     new(router.LANs),
-		activity: loop.NewActivity(),
-		control:  budget.New(),
+		activity: loop.NewActivity(control.Slack),
+		control:  control,
 	}
 	m.trust = Trust{m}
 	m.settings.Store(new(SettingsOf(m.cfg)))

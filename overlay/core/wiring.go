@@ -95,6 +95,7 @@ func (e events) GatewayRemoved(id GatewayID) {
 		m.site.NotifyRevoked(r)
 	}
 	m.peers.Remove(id)
+	m.reconciler.Expedite() // an overload must not delay a revocation
 	m.saver.Stale.Fire()
 }
 
@@ -490,6 +491,7 @@ func (e events) Handle(ctx context.Context, from GatewayID, req peerapi.Request,
 
 func (e events) HostChanged() {
 	e.m.activity.Note()
+	e.m.discovery.HostChanged()
 	e.m.hostChanged.Fire()
 	e.m.port.ClearSources()
 	e.m.reconciler.Trigger()

@@ -129,11 +129,11 @@ func (s *Service) Run(ctx context.Context) error {
 	// Scale adapts the pause to the size of the mesh, and Aligned lets this loop wake up together with other loops.
 	for loop.Sleep(ctx, loop.Aligned(s.cfg.Registry.Scale(samplePause))) {
 		// A sample is expensive. An idle gateway skips it while no change of the flag is pending, and the findings that its
-		// components report themselves have not changed.
+		// components report themselves have not changed. An overloaded gateway skips it too.
 		_, idle := s.cfg.Activity.Idle()
 		current := s.cfg.Report.Findings()
 		settled := lastSample == s.warns.Load() && slices.Equal(current, reported)
-		if idle && settled && time.Since(sampled) < idleSamplePause {
+		if (idle && settled || s.cfg.Activity.Slack() > 0) && time.Since(sampled) < idleSamplePause {
 			continue
 		}
 		sampled = time.Now()

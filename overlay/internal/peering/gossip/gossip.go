@@ -69,7 +69,7 @@ type Config struct {
 	// neither pings nor periodic state exchanges; the caller must Join the peer if it is not among Members.
 	// If Monitored is nil, no peer is monitored.
 	Monitored func(peer trust.GatewayID) bool
-	// Activity slows memberlist down on an idle gateway of a small mesh. It may be nil.
+	// Activity slows memberlist down on an idle gateway. It may be nil.
 	Activity *loop.Activity
 	// Control limits the rate of broadcasts. It may be nil.
 	Control *budget.Budget
@@ -348,11 +348,11 @@ func (g *Gossip) deliverUsers(ctx context.Context) {
 const idlePause = time.Minute
 
 // idle reports whether memberlist may pause: the gateway is idle, and memberlist has no failure to detect, because
-// the mesh is small and the caller monitors all members. resumed ends the pause when the gateway becomes active again.
+// the caller monitors all members. resumed ends the pause when the gateway becomes active again.
 func (g *Gossip) idle() (resumed <-chan struct{}, idle bool) {
 	resumed, idle = g.cfg.Activity.Idle()
 	unmonitored := func(id trust.GatewayID) bool { return !g.cfg.Monitored(id) }
-	if !idle || g.crowdSize() > 0 || slices.ContainsFunc(g.Members(), unmonitored) {
+	if !idle || slices.ContainsFunc(g.Members(), unmonitored) {
 		return nil, false
 	}
 	return resumed, true

@@ -13,6 +13,7 @@ import (
 	"github.com/hashicorp/memberlist"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/budget"
 )
 
 var (
@@ -158,6 +159,9 @@ func (t *transport) WriteToAddress(b []byte, to memberlist.Address) (time.Time, 
 		return time.Time{}, errStopped
 	}
 	seq, isPing, alone := pingIn(b)
+	if isBroadcast(b) && !t.cfg.Control.Allow(budget.Background, len(b)) {
+		return time.Now(), nil // treated as packet loss; a later state exchange repairs it
+	}
 	if isPing {
 		t.rememberPing(seq)
 	}
@@ -196,17 +200,29 @@ func (t *transport) destination(to memberlist.Address) (trust.GatewayID, error) 
 	return trust.ParseGatewayID(to.Name)
 }
 
-// pingIn returns the sequence number of the ping in a packet of memberlist, which always puts a ping first.
-// found says that there is a ping, and alone says that the packet has nothing else.
-func pingIn(b []byte) (seq uint32, found, alone bool) {
+// firstMessage returns a packet of memberlist from its first message on. isCompound says that other messages may follow.
+func firstMessage(b []byte) (_ []byte, isCompound bool) {
 	if len(b) > checksumOverhead && b[0] == typeChecksum {
 		b = b[checksumOverhead:]
 	}
-	isCompound := len(b) > 4 && b[0] == typeCompound
+	isCompound = len(b) > 4 && b[0] == typeCompound
 	if isCompound {
 		first := compoundOverhead + 2*int(b[1]) // the first message follows the lengths of all messages
 		b = b[min(first, len(b)):]
 	}
+	return b, isCompound
+}
+
+// isBroadcast reports whether a packet of memberlist only spreads the states of members, so that no timeout waits for it.
+func isBroadcast(b []byte) bool {
+	b, _ = firstMessage(b)
+	return len(b) > 0 && (b[0] == typeAlive || b[0] == typeSuspect || b[0] == typeDead)
+}
+
+// pingIn returns the sequence number of the ping in a packet of memberlist, which always puts a ping first.
+// found says that there is a ping, and alone says that the packet has nothing else.
+func pingIn(b []byte) (seq uint32, found, alone bool) {
+	b, isCompound := firstMessage(b)
 	var p ping
 	if len(b) == 0 || b[0] != typePing {
 		return 0, false, false

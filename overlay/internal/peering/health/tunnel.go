@@ -16,8 +16,12 @@ import (
 // section 3). A reply returns on the path of its probe, so the peer could not detect that one-way fault otherwise.
 const NoTunnelFlag = 0x40
 
-// recheckAfter is how long a peer gets to validate its own path and to configure its device.
-const recheckAfter = time.Second
+// recheckAfter is how long a peer gets to validate its own path and to configure its device. Two overloaded gateways both
+// report the flag for long, and each recheck would cause another. So the pause grows with the age of the report.
+const (
+	recheckAfter    = time.Second
+	maxRecheckPause = 10 * time.Second
+)
 
 // Tunnel says what keeps packets from passing in both directions, although a peer answers probes.
 type Tunnel struct {
@@ -33,6 +37,7 @@ func (t Tunnel) Works() bool { return !t.Blocked && !t.OneWay }
 type tunnel struct {
 	Tunnel
 	firstReport time.Time // the first of the successive replies with NoTunnelFlag
+	lastReport  time.Time // the last of those replies
 }
 
 // Tunnel returns what is known about the tunnel to a peer that answers probes.
@@ -48,15 +53,16 @@ func (m *Monitor) Replied(id trust.GatewayID, noTunnel bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	t := m.tunnels[id]
+	t.lastReport = time.Now()
 	switch {
 	case !noTunnel:
-		t.firstReport = time.Time{}
+		t.firstReport, t.lastReport = time.Time{}, time.Time{}
 		t.OneWay = false
 		delete(m.rechecks, id)
 	case t.firstReport.IsZero():
 		t.firstReport = time.Now()
 		m.recheckLocked(id)
-	case time.Since(t.firstReport) >= recheckAfter:
+	case time.Since(t.firstReport) >= recheckAfter+m.cfg.Control.Slack():
 		t.OneWay = true
 	default:
 		m.recheckLocked(id) // the flag has not persisted for long enough yet
@@ -102,6 +108,22 @@ func (m *Monitor) recheckLocked(id trust.GatewayID) {
 	m.recheckDue.Fire()
 }
 
+// takeRechecks returns the peers whose recheck is due. The order is fixed, so that a simulation is reproducible from its seed.
+func (m *Monitor) takeRechecks() (due []trust.GatewayID) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for _, id := range slices.SortedFunc(maps.Keys(m.rechecks), trust.GatewayID.Compare) {
+		t := m.tunnels[id]
+		if pause := min(t.lastReport.Sub(t.firstReport), maxRecheckPause); time.Since(t.lastReport) < pause {
+			m.recheckDue.Fire()
+			continue
+		}
+		delete(m.rechecks, id)
+		due = append(due, id)
+	}
+	return due
+}
+
 // runRechecks probes the peers whose last report may be outdated, until ctx ends.
 func (m *Monitor) runRechecks(ctx context.Context) {
 	for {
@@ -110,15 +132,10 @@ func (m *Monitor) runRechecks(ctx context.Context) {
 			return
 		case <-m.recheckDue:
 		}
-		if !loop.Sleep(ctx, recheckAfter) {
+		if !loop.Sleep(ctx, recheckAfter+m.cfg.Control.Slack()) {
 			return
 		}
-		m.mu.Lock()
-		due := m.rechecks
-		m.rechecks = make(map[trust.GatewayID]struct{})
-		m.mu.Unlock()
-		// The order is fixed, so that a simulation is reproducible from its seed.
-		for _, id := range slices.SortedFunc(maps.Keys(due), trust.GatewayID.Compare) {
+		for _, id := range m.takeRechecks() {
 			m.cfg.Prober.ProbeCurrent(id)
 		}
 	}

@@ -1,6 +1,7 @@
 package health
 
 import (
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -57,5 +58,27 @@ func TestTunnelIsOneWayWhileThePeerKeepsReportingIt(t *testing.T) {
 		m.Probed(id)
 		time.Sleep(time.Minute) // virtual
 		expect("a working tunnel", false, 2)
+	})
+}
+
+// Two gateways that lack each other in their devices answer each recheck with the flag, and with a recheck of their own.
+func TestRechecksOfALastingReportBackOff(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		id := trust.GatewayID{1}
+		peer := new(answeringPeer)
+		m := New(Config{Prober: peer})
+		go m.runRechecks(t.Context())
+		var probes atomic.Int32
+		peer.reply = func() {
+			probes.Add(1)
+			m.Replied(id, true)
+			m.Probed(id)
+		}
+		m.Replied(id, true)
+		time.Sleep(time.Minute) // virtual
+		if n := probes.Load(); n < 6 || n > 12 {
+			t.Errorf("%d rechecks in a minute, want about one in %v", n, maxRecheckPause)
+		}
 	})
 }

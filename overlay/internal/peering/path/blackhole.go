@@ -51,7 +51,7 @@ func (p *Prober) recordFailedSearch(pe *peer, now time.Time) {
 // a long probe is answered.
 func (a *address) retestBlackHole(now time.Time) []*pendingProbe {
 	// The hold-down is extended for as long as a reply may take.
-	if lastReply := now.Add(challengeLifetime); a.holdDownUntil.Before(lastReply) {
+	if lastReply := now.Add(lossTimeout); a.holdDownUntil.Before(lastReply) {
 		a.holdDownUntil = lastReply
 	}
 	if now.Sub(a.blackHole.lastRetest) < retestInterval {

@@ -117,6 +117,12 @@ func (p *Prober) Active(id trust.GatewayID, rate float64) {
 		if tooLittleForMetered || tooLittleForLeaf {
 			return
 		}
+		// A single datagram, such as a DNS query, is no reason for dozens of probes.
+		isolated := rate < lightRate && !pe.isActive(now) && now.Sub(pe.lastTraffic) >= activeFor
+		pe.lastTraffic = now
+		if isolated {
+			return
+		}
 		if !pe.isActive(now) {
 			pe.comparison.badSince = time.Time{}
 		}
@@ -129,7 +135,7 @@ func (p *Prober) Active(id trust.GatewayID, rate float64) {
 			pe.lastLoaded = now
 		}
 		if a.burstLeft == 0 {
-			a.due = earliest(a.due, a.lastReply.Add(p.pathInterval()/activeFactor))
+			a.due = earliest(a.due, a.lastReply.Add(a.stretched(p.pathInterval()/activeFactor)))
 		}
 		pe.considerComparison(now)
 	})

@@ -29,8 +29,11 @@ const (
 	burstProbes     = 6
 	burstGap        = 200 * time.Millisecond
 
-	// challengeLifetime is how long a reply may take (docs/dev/protocol.md, section 3).
-	challengeLifetime = 5 * time.Second
+	// lossTimeout is the time after which a probe without a reply counts as lost.
+	lossTimeout = 5 * time.Second
+	// challengeLifetime is how long a reply may take (docs/dev/protocol.md, section 3). A late reply shows that a peer is
+	// overloaded and not down. If the reply were dropped, that peer would get more probes.
+	challengeLifetime = 20 * time.Second
 
 	// deadSilenceDivisor divides the duration of an outage to give the probe interval of a dead address. The
 	// interval is at least minPathInterval, and at most deadIntervalPerPeer for each known peer. At that maximum,
@@ -73,15 +76,15 @@ func (pe *peer) interval(a *address, now time.Time) time.Duration {
 		mean := time.Duration(pe.prober.gateways()) * deadIntervalPerPeer * a.outageFactor(now)
 		return minPathInterval + a.randomUpTo(2*mean)
 	case a.dead:
-		d = a.deadInterval(now)
+		return a.jittered(a.deadInterval(now))
 	case a.test.running:
 		return burstGap
 	case a.watched():
-		d = pe.watchedInterval()
+		return a.jittered(pe.watchedInterval())
 	case a == pe.path && pe.isActive(now):
 		d = pe.prober.pathInterval() / activeFactor
 	case a.samples < initialSamples && !onlyAddress:
-		return initialInterval
+		return a.stretched(initialInterval)
 	case a.samples == initialSamples && !onlyAddress, a.samples == 1:
 		// One random interval desynchronises gateways that started together. Otherwise they would all probe at the
 		// same time, and no gateway would probe in between.
@@ -92,7 +95,7 @@ func (pe *peer) interval(a *address, now time.Time) time.Duration {
 	default:
 		d = a.extendIfIdle(min(backupFactor*pe.prober.pathInterval(), maxPathInterval), now)
 	}
-	return a.jittered(d)
+	return a.jittered(a.stretched(d))
 }
 
 // pathInterval returns the probe interval of a selected path that is neither idle, active nor watched.

@@ -21,10 +21,13 @@ const (
 	minStall      = 50 * time.Millisecond
 	maxStallGrace = time.Second
 
-	// spreadFactor and maxSpreadMargin extend the last timeout of a burst to a peer whose recent RTTs differ widely. The
-	// whole burst then takes about challengeLifetime.
+	// spreadFactor and maxSpreadMargin extend the last timeout of a burst to a peer whose recent RTTs differ widely.
 	spreadFactor    = 3
-	maxSpreadMargin = 2 * time.Second
+	maxSpreadMargin = 10 * time.Second
+	// An unwatched path whose recent RTTs differ by more than toleratedSpread gets fewer probes. Its interval grows by
+	// stretchFactor times the excess, and by as much for the slack of this gateway.
+	toleratedSpread = 500 * time.Millisecond
+	stretchFactor   = 5
 	// rttPeriod is how long a sample stays in rttRange at least.
 	rttPeriod = 30 * time.Second
 )
@@ -56,10 +59,19 @@ func (r *rttRange) add(rtt time.Duration, now time.Time) (queued time.Duration, 
 	return rtt - min(r.lowest[0], r.lowest[1]), true
 }
 
+// spread returns by how much the slowest recent reply has exceeded the base delay.
+func (r *rttRange) spread() time.Duration {
+	return max(r.highest[0], r.highest[1]) - min(r.lowest[0], r.lowest[1])
+}
+
 // margin returns how much longer than usual a reply of an overloaded peer may take.
-func (r *rttRange) margin() time.Duration {
-	spread := max(r.highest[0], r.highest[1]) - min(r.lowest[0], r.lowest[1])
-	return min(spreadFactor*spread, maxSpreadMargin)
+func (r *rttRange) margin() time.Duration { return min(spreadFactor*r.spread(), maxSpreadMargin) }
+
+// stretched returns the probe interval d, lengthened if either end is overloaded. A slow gateway thus gets fewer probes
+// from all its peers. The result still keeps a NAT open.
+func (a *address) stretched(d time.Duration) time.Duration {
+	delay := max(0, a.recent.spread()-toleratedSpread) + a.peer.prober.slack
+	return max(d, min(d+stretchFactor*delay, maxPathInterval))
 }
 
 // reportDelay passes the queueing delay of a reply to the budget. The delay at a relay is not this gateway's.

@@ -54,7 +54,8 @@ type Prober struct {
 	checklistGrew      bool          // an address has entered the checklist since the last round
 
 	outstanding map[[16]byte]*pendingProbe // unanswered probes, keyed by challenge
-	sent        []*pendingProbe            // all probes that have not expired, oldest first
+	sent        []*pendingProbe            // the probes of the last lossTimeout, oldest first
+	overdue     []*pendingProbe            // older probes whose reply still counts, oldest first
 	limits      limits
 	lastPruned  time.Time // when full token buckets were last deleted
 	events      []func()  // callbacks that Run has yet to call
@@ -271,7 +272,7 @@ func (p *Prober) probeNow(pe *peer, now time.Time) {
 }
 
 // Reply handles an authenticated probe reply, and reports whether the reply is valid. The challenge must be
-// outstanding, must have been sent to this peer, and must be at most five seconds old. A reply validates the
+// outstanding, must have been sent to this peer, and must be within challengeLifetime. A reply validates the
 // address that the challenge was sent to, because only a host at that address could know the challenge. The source
 // of the reply proves nothing, and a multihomed host may answer from another address. Reply does not block.
 func (p *Prober) Reply(from via.Path, id trust.GatewayID, challenge [16]byte, boot trust.BootID, observed netip.AddrPort) bool {

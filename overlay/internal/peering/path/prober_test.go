@@ -542,7 +542,7 @@ func TestRepliesThatDoNotCount(t *testing.T) {
 	}{
 		{"invented challenge", func(r *reply) { r.challenge[3] ^= 1 }, 0, func(c Counters) uint64 { return c.Unknown }},
 		{"by another identity", func(r *reply) { r.peer = gatewayID(77) }, 0, func(c Counters) uint64 { return c.WrongPeer }},
-		{"after five seconds", func(*reply) {}, 5*time.Second + time.Millisecond, func(c Counters) uint64 { return c.Unknown }},
+		{"after twenty seconds", func(*reply) {}, 20*time.Second + time.Millisecond, func(c Counters) uint64 { return c.Unknown }},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -665,7 +665,7 @@ func TestReplyIsTooLateWithoutRun(t *testing.T) {
 		cancel()
 		pass(challengeLifetime)
 		if p.Reply(via.Named(at), gatewayID(1), r.sent()[0].challenge, trust.BootID{1}, at) {
-			t.Error("a reply after more than five seconds counts")
+			t.Error("a reply counts after the lifetime of its challenge")
 		}
 	})
 }

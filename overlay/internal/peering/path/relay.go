@@ -269,7 +269,7 @@ func (pe *peer) keepBestRelays(now time.Time) {
 		}
 	}
 	pe.forget(func(a *address) bool {
-		return a.relay != nil && a != backup && !a.dead && now.Sub(a.created) > challengeLifetime
+		return a.relay != nil && a != backup && !a.dead && now.Sub(a.created) > lossTimeout
 	})
 }
 

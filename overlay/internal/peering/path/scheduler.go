@@ -3,6 +3,7 @@ package path
 import (
 	"context"
 	"crypto/rand"
+	"iter"
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/via"
@@ -205,30 +206,55 @@ func (p *Prober) send(probe *pendingProbe) {
 	p.mu.Unlock()
 }
 
-// expire forgets the probes that are older than challengeLifetime, and counts unanswered probes as lost. Once a
+// expire counts the probes without a reply after lossTimeout as lost, and forgets them after challengeLifetime. Once a
 // minute, expire also deletes full token buckets.
 func (p *Prober) expire(now time.Time) {
-	expired := 0
-	for expired < len(p.sent) && now.Sub(p.sent[expired].sent) > challengeLifetime {
-		probe := p.sent[expired]
-		a := probe.to
-		lost := p.outstanding[probe.challenge] != nil && !a.wasDeadAt(probe.sent)
-		if lost && probe.countsForLoss {
-			a.loss += (1 - a.loss) / lossSmoothing
+	for probe := range popOlder(&p.sent, now.Add(-lossTimeout)) {
+		if p.outstanding[probe.challenge] == nil {
+			continue
 		}
-		// A probe above the path MTU is expected to be lost, so its loss does not count.
-		longWithinMTU := probe.purpose == plainProbe && probe.size > probeSize && probe.size <= a.mtu
-		if lost && longWithinMTU {
-			a.longLoss += (1 - a.longLoss) / lossSmoothing
+		probe.countAsLost()
+		if probe.purpose == plainProbe && probe.size == probeSize {
+			p.overdue = append(p.overdue, probe)
+		} else { // The test that has sent the probe is over.
+			delete(p.outstanding, probe.challenge)
 		}
-		delete(p.outstanding, probe.challenge)
-		expired++
 	}
-	clear(p.sent[:expired])
-	p.sent = p.sent[expired:] // A later append reallocates the slice, which frees the expired part.
+	for probe := range popOlder(&p.overdue, now.Add(-challengeLifetime)) {
+		delete(p.outstanding, probe.challenge)
+	}
 	if now.Sub(p.lastPruned) > time.Minute {
 		p.lastPruned = now
 		p.limits.prune(now)
+	}
+}
+
+// popOlder removes the probes that were sent before a time from the front of a list, and yields them.
+func popOlder(list *[]*pendingProbe, before time.Time) iter.Seq[*pendingProbe] {
+	return func(yield func(*pendingProbe) bool) {
+		for len(*list) > 0 && (*list)[0].sent.Before(before) {
+			probe := (*list)[0]
+			(*list)[0] = nil
+			*list = (*list)[1:] // A later append reallocates the slice, which frees the removed part.
+			if !yield(probe) {
+				return
+			}
+		}
+	}
+}
+
+// countAsLost adds a probe without a reply to the loss of its address.
+func (probe *pendingProbe) countAsLost() {
+	a := probe.to
+	if a.wasDeadAt(probe.sent) {
+		return
+	}
+	if probe.countsForLoss {
+		a.loss += (1 - a.loss) / lossSmoothing
+	}
+	// A probe above the path MTU is expected to be lost, so its loss does not count.
+	if probe.purpose == plainProbe && probe.size > probeSize && probe.size <= a.mtu {
+		a.longLoss += (1 - a.longLoss) / lossSmoothing
 	}
 }
 

@@ -73,6 +73,9 @@ func (p *Prober) Interval(id trust.GatewayID) time.Duration {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if pe := p.peers[id]; pe != nil {
+		if pe.path != nil {
+			return pe.path.stretched(pe.idleInterval())
+		}
 		return pe.idleInterval()
 	}
 	return p.pathInterval()

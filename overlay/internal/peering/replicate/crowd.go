@@ -34,7 +34,5 @@ func (c Crowd) Addr(id trust.GatewayID) (netip.Addr, bool) {
 func (c Crowd) Draw(n int) []trust.GatewayID { return c.Registry.Draw(n, c.Peers.Alive) }
 
 // Monitored is gossip.Config.Monitored: it reports whether the detection of a live peer's failure is left to the probes.
-// Probes find a failure sooner than memberlist does, except in a large mesh. There, only metered peers are left to the probes.
-func (c Crowd) Monitored(id trust.GatewayID) bool {
-	return c.Peers.Alive(id) && (!c.Registry.Large() || c.Registry.Metered(id))
-}
+// All gateways together probe each peer about once a second, and so find a failure sooner than memberlist does.
+func (c Crowd) Monitored(id trust.GatewayID) bool { return c.Peers.Alive(id) }

@@ -15,8 +15,11 @@ import (
 // which takes them for a network scan and may lock the server. A peer that such a route does lead to, as on a campus, probes
 // the public address of this host, and the source of that probe is then probed in return.
 
-// routeCacheLifetime is how long the result of a route lookup is reused. The prober asks before every probe.
-const routeCacheLifetime = 2 * time.Second
+// The prober asks before every probe, so the result of a route lookup is reused. A managed host reports the changes of its routes.
+const (
+	routeCacheLifetime        = 2 * time.Second
+	managedRouteCacheLifetime = 30 * time.Second
+)
 
 // cgnat is the shared address space of RFC 6598.
 var cgnat = netip.MustParsePrefix("100.64.0.0/10")
@@ -26,10 +29,9 @@ func isUnroutable(a netip.Addr) bool {
 	return a.IsLinkLocalUnicast() || cidr.CoveredBy(cidr.Host(a), site.Special)
 }
 
-// hasPublicDefault reports whether the default route for the family of a has a public source address.
-func hasPublicDefault(a netip.Addr) bool {
-	outside := hostnet.Outside[slices.IndexFunc(hostnet.Outside[:], func(o netip.Addr) bool { return o.Is4() == a.Is4() })]
-	return hasPublicSource(outside)
+// outsideOf returns an address of the family of a that follows the default route.
+func outsideOf(a netip.Addr) netip.Addr {
+	return hostnet.Outside[slices.IndexFunc(hostnet.Outside[:], func(o netip.Addr) bool { return o.Is4() == a.Is4() })]
 }
 
 // hasPublicSource reports whether this host has a route to an address, and sends there from a public address.
@@ -45,41 +47,56 @@ func LeavesByPublicDefault(a netip.Addr) bool {
 	return isUnroutable(a) && hasPublicSource(a) && !hostnet.HasSpecificRoute(a)
 }
 
-// routeCache has the recent results of Service.lookUpLeak. The zero value is empty.
+// routeCache has the recent results of route lookups. The zero value is empty.
 type routeCache struct {
-	mu    sync.Mutex
-	began time.Time
-	leaks map[netip.Addr]bool
+	mu      sync.Mutex
+	began   time.Time
+	results map[netip.Addr]bool
 }
 
-func (c *routeCache) get(a netip.Addr, lookUp func(netip.Addr) bool) bool {
+func (c *routeCache) get(a netip.Addr, lifetime time.Duration, lookUp func(netip.Addr) bool) bool {
 	c.mu.Lock()
-	if time.Since(c.began) > routeCacheLifetime {
-		c.began, c.leaks = time.Now(), make(map[netip.Addr]bool)
+	if c.results == nil || time.Since(c.began) > lifetime {
+		c.began, c.results = time.Now(), make(map[netip.Addr]bool)
 	}
-	leaks, known := c.leaks[a]
+	results := c.results // clear drops this map, so a lookup from before a change is not kept
+	result, known := results[a]
 	c.mu.Unlock()
 	if !known {
-		leaks = lookUp(a)
+		result = lookUp(a)
 		c.mu.Lock()
-		c.leaks[a] = leaks
+		results[a] = result
 		c.mu.Unlock()
 	}
-	return leaks
+	return result
+}
+
+func (c *routeCache) clear() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.results = nil
 }
 
 // leaks reports whether packets to e would leave by a public default route although e is private. A seed that the operator
 // has configured is exempt.
 func (s *Service) leaks(e netip.AddrPort) bool {
 	a := e.Addr().Unmap()
-	return s.cfg.HostSocket && isUnroutable(a) && s.routes.get(a, s.lookUpLeak) && !slices.Contains(s.ConfiguredSeeds(), e)
+	return s.cfg.HostSocket && isUnroutable(a) && s.lookUpLeak(a) && !slices.Contains(s.ConfiguredSeeds(), e)
 }
 
 func (s *Service) lookUpLeak(a netip.Addr) bool {
-	if !s.cfg.Host.Managed() || !s.InsideMesh(a) && !s.cfg.Registry.OnceGranted(a) {
-		return LeavesByPublicDefault(a)
+	if !s.cfg.Host.Managed() {
+		return s.routes.get(a, routeCacheLifetime, LeavesByPublicDefault)
+	}
+	if !s.InsideMesh(a) && !s.cfg.Registry.OnceGranted(a) {
+		return s.routes.get(a, managedRouteCacheLifetime, LeavesByPublicDefault)
 	}
 	// The kernel would answer with the mesh's own route. A bypass route copies the route that the host has without the mesh.
-	hasRoute := s.cfg.Host.OnLink(a) || len(s.cfg.Host.Facts().SummaryRoutes(cidr.Host(a))) > 0
-	return !hasRoute && hasPublicDefault(a)
+	if !s.routes.get(outsideOf(a), managedRouteCacheLifetime, hasPublicSource) {
+		return false
+	}
+	return !s.cfg.Host.OnLink(a) && len(s.cfg.Host.Facts().SummaryRoutes(cidr.Host(a))) == 0
 }
+
+// HostChanged forgets the results of route lookups.
+func (s *Service) HostChanged() { s.routes.clear() }

@@ -38,8 +38,9 @@ func newPace() *pace {
 
 // wait pauses after a pass, for a time that depends on the number of gateways in the mesh. Up to 250 gateways, the pause is
 // pausePerGateway for each gateway. In a larger mesh, the pause grows with the square of the size, up to maxPause.
-// A token bucket then lets burstPasses passes in a row wait only for burstPause. Expedite cuts any pause short.
-func (p *pace) wait(ctx context.Context, gateways int) {
+// A token bucket then lets burstPasses passes in a row wait only for burstPause. A slow gateway adds slack, which is at least
+// the duration of the pass, and so applies more changes in each pass. Expedite cuts any pause short.
+func (p *pace) wait(ctx context.Context, gateways int, slack time.Duration) {
 	pause := time.Duration(gateways) * pausePerGateway
 	if pause > burstPause {
 		pause = min(loop.Scale(pause, gateways), maxPause)
@@ -52,7 +53,7 @@ func (p *pace) wait(ctx context.Context, gateways int) {
 	case <-ctx.Done():
 	case <-p.urgent:
 		loop.Sleep(ctx, min(pause, 2*loop.Debounce))
-	case <-time.After(pause):
+	case <-time.After(pause + slack):
 	}
 }
 

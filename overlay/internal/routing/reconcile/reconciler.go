@@ -206,7 +206,7 @@ func (c *Reconciler) Run(ctx context.Context) error {
 		}
 		c.dirty.Clear()
 		c.pace.deferred.Store(false)
-		failure := ""
+		failure, began := "", time.Now()
 		if err := c.apply(ctx); err != nil && ctx.Err() == nil {
 			failure = err.Error()
 			if failure != lastFailure {
@@ -222,7 +222,7 @@ func (c *Reconciler) Run(ctx context.Context) error {
 		c.cfg.Report.Warn(check.Apply, failure)
 		lastFailure = failure
 		if c.cfg.Debounce == 0 {
-			c.pace.wait(ctx, c.cfg.Registry.Len())
+			c.pace.wait(ctx, c.cfg.Registry.Len(), max(c.cfg.Activity.Slack(), min(time.Since(began), maxPause)))
 		}
 	}
 }

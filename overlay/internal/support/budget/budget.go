@@ -69,6 +69,7 @@ type Budget struct {
 	guaranteed [classes]time.Time // when each class may next send with an empty bucket
 	queue      queueDelay
 	timers     timerDelay
+	peak       peak
 	deferred   uint64
 	decreases  uint64
 }
@@ -146,6 +147,7 @@ func (b *Budget) observe(add func(now time.Time)) {
 	b.refillLocked(now)
 	add(now)
 	delay := b.delayLocked(now)
+	b.peak.add(min(delay, target+maxSlack/slackFactor), now) // a higher peak would only fade for longer
 	if delay > overload {
 		b.overloaded.Fire()
 	}
@@ -162,22 +164,26 @@ func (b *Budget) delayLocked(now time.Time) time.Duration {
 	return max(b.queue.at(now), b.timers.at(now))
 }
 
-func (b *Budget) delay() time.Duration {
+// Slack returns what to add to a timeout or to the pause before a retry. It is zero without congestion.
+func (b *Budget) Slack() time.Duration {
 	if b == nil {
 		return 0
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return b.delayLocked(time.Now())
-}
-
-// Slack returns what to add to a timeout or to the pause before a retry. It is zero without congestion.
-func (b *Budget) Slack() time.Duration {
-	return min(slackFactor*max(0, b.delay()-target), maxSlack)
+	now := time.Now()
+	return min(slackFactor*max(0, b.delayLocked(now)-target, b.peak.at(now)-target), maxSlack)
 }
 
 // Overloaded reports whether the delay is so long that a missing answer says nothing about a peer or a firewall.
-func (b *Budget) Overloaded() bool { return b.delay() > overload }
+func (b *Budget) Overloaded() bool {
+	if b == nil {
+		return false
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.delayLocked(time.Now()) > overload
+}
 
 // Counters returns how often work had to wait, and how often the rate was decreased. The names are stable.
 func (b *Budget) Counters() map[string]uint64 {

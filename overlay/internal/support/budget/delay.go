@@ -1,6 +1,7 @@
 package budget
 
 import (
+	"math"
 	"slices"
 	"time"
 
@@ -54,7 +55,10 @@ func (q *queueDelay) add(peer trust.GatewayID, d time.Duration, now time.Time) {
 	}
 }
 
-// timerDelay estimates how long goroutines wait for the CPU. The estimate is the median of the last samples, so that
+// waitsPerRequest is how often a request waits for the CPU, as it passes from one goroutine to the next. A timer waits once.
+const waitsPerRequest = 4
+
+// timerDelay estimates how long a request waits for the CPU. It takes the median of the last samples, so that
 // a single pause of the process does not count.
 type timerDelay struct {
 	estimate
@@ -68,5 +72,17 @@ func (t *timerDelay) add(d time.Duration, now time.Time) {
 	t.next = (t.next + 1) % len(t.samples)
 	sorted := t.samples
 	slices.Sort(sorted[:])
-	t.estimate = estimate{sorted[len(sorted)/2], now}
+	t.estimate = estimate{waitsPerRequest * sorted[len(sorted)/2], now}
 }
+
+// peakHalfLife is how fast a peak fades. The delay of an overloaded CPU swings widely within seconds.
+const peakHalfLife = 2 * time.Second
+
+// peak is the highest recent delay. The zero value is no delay.
+type peak estimate
+
+func (p peak) at(now time.Time) time.Duration {
+	return time.Duration(float64(p.delay) * math.Exp2(-now.Sub(p.measured).Seconds()/peakHalfLife.Seconds()))
+}
+
+func (p *peak) add(d time.Duration, now time.Time) { *p = peak{max(d, p.at(now)), now} }

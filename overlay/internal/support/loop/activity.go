@@ -25,15 +25,28 @@ func Aligned(d time.Duration) time.Duration {
 }
 
 // Activity knows whether a gateway is idle. Loops that poll for the consequences of traffic or of a change then
-// run only once in IdleInterval. A nil Activity is never idle. Safe for concurrent use.
+// run only once in IdleInterval. They also slow down while the gateway is overloaded. A nil Activity is never idle.
+// Safe for concurrent use.
 type Activity struct {
+	slack func() time.Duration
+
 	mu      sync.Mutex    // guards the fields below
 	last    time.Time     // when Note was last called
 	resumed chan struct{} // closed by the next Note; nil until Idle needs the channel
 }
 
-// NewActivity returns an Activity that becomes idle after IdleAfter.
-func NewActivity() *Activity { return &Activity{last: time.Now()} }
+// NewActivity returns an Activity that becomes idle after IdleAfter. slack is Slack, and may be nil.
+func NewActivity(slack func() time.Duration) *Activity {
+	return &Activity{slack: slack, last: time.Now()}
+}
+
+// Slack returns what a loop adds to its pause because the gateway is overloaded.
+func (a *Activity) Slack() time.Duration {
+	if a == nil || a.slack == nil {
+		return 0
+	}
+	return a.slack()
+}
 
 // Note records traffic or a change. It never blocks, so it may be called under any lock.
 func (a *Activity) Note() {
@@ -66,12 +79,12 @@ func (a *Activity) Idle() (resumed <-chan struct{}, idle bool) {
 }
 
 // Extend extends a pause below IdleInterval to the next shared wake-up if the gateway is idle. It then also returns the
-// channel of Idle, so that the caller can end the pause early. Otherwise it returns pause and nil.
+// channel of Idle, so that the caller can end the pause early. Otherwise it returns pause plus Slack, and nil.
 func (a *Activity) Extend(pause time.Duration) (_ time.Duration, resumed <-chan struct{}) {
 	if resumed, idle := a.Idle(); idle && pause < IdleInterval {
 		return Aligned(IdleInterval), resumed
 	}
-	return pause, nil
+	return pause + a.Slack(), nil
 }
 
 // Sleep sleeps for pause, which must be positive, or longer while the gateway is idle (see Extend). It reports whether ctx is

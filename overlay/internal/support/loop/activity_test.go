@@ -9,7 +9,7 @@ import (
 
 func TestIdleLoopsShareTheirWakeUps(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		activity := NewActivity()
+		activity := NewActivity(nil)
 		time.Sleep(IdleAfter)
 		for range 1000 {
 			time.Sleep(rand.N(time.Minute))
@@ -27,7 +27,7 @@ func TestIdleLoopsShareTheirWakeUps(t *testing.T) {
 func TestLoopFollowsActivityWithinItsUsualPause(t *testing.T) {
 	for range 1000 {
 		synctest.Test(t, func(t *testing.T) {
-			activity := NewActivity()
+			activity := NewActivity(nil)
 			pause := time.Second + rand.N(2*time.Second)
 			delay := rand.N(4 * IdleAfter)
 			noted := time.Now().Add(delay)
@@ -42,4 +42,15 @@ func TestLoopFollowsActivityWithinItsUsualPause(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestPollingSlowsDownUnderOverload(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const slack = 3 * time.Second
+		began := time.Now()
+		NewActivity(func() time.Duration { return slack }).Sleep(t.Context(), time.Second)
+		if slept := time.Since(began); slept != time.Second+slack {
+			t.Errorf("slept for %v, want %v", slept, time.Second+slack)
+		}
+	})
 }

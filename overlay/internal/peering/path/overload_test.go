@@ -1,0 +1,84 @@
+package path
+
+import (
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+)
+
+// inPair runs f with a gateway, its peer, and a function that counts the gateway's probes during another function.
+// A third gateway is the reflector.
+func inPair(t *testing.T, f func(n *network, a, b *host, probesDuring func(func()) int)) {
+	synctest.Test(t, func(t *testing.T) {
+		n := newNetwork(t)
+		a, b, reflector := n.add(1, Config{}, "192.0.2.1:51820"), n.add(2, Config{}, "192.0.2.2:51820"), n.add(3, Config{}, "192.0.2.3:51820")
+		sent := 0 // guarded by n.mu
+		n.sends = func(from *host, to trust.GatewayID, _ string) {
+			if from == a && to == b.id {
+				sent++
+			}
+		}
+		count := func() int {
+			n.mu.Lock()
+			defer n.mu.Unlock()
+			return sent
+		}
+		n.run(a, b, reflector)
+		a.knows(reflector)
+		pass(time.Second)
+		a.knows(b)
+		pass(10 * time.Second)
+		f(n, a, b, func(during func()) int {
+			before := count()
+			during()
+			return count() - before
+		})
+	})
+}
+
+func TestPeerThatAnswersLateStaysUpAndGetsFewerProbes(t *testing.T) {
+	inPair(t, func(n *network, a, b *host, probesDuring func(func()) int) {
+		const seconds = 20
+		withTraffic := func(rtt func(second time.Duration) time.Duration) func() {
+			return func() {
+				for second := range time.Duration(seconds) {
+					n.setDelay("192.0.2.2", rtt(second)/2)
+					a.prober.Used(b.id)
+					a.prober.Active(b.id, lightRate)
+					pass(time.Second)
+				}
+			}
+		}
+		calm := probesDuring(withTraffic(func(time.Duration) time.Duration { return 10 * time.Millisecond }))
+		withTraffic(func(second time.Duration) time.Duration { return second * 300 * time.Millisecond })()
+		slow := probesDuring(withTraffic(func(time.Duration) time.Duration { return lossTimeout + time.Second }))
+		if slow > calm/2 {
+			t.Errorf("the slow peer gets %d probes, and got %d before", slow, calm)
+		}
+		a.mu.Lock()
+		defer a.mu.Unlock()
+		if slices.ContainsFunc(a.changes, func(c change) bool { return !c.path.Alive }) {
+			t.Error("the slow peer was reported down")
+		}
+	})
+}
+
+func TestSingleDatagramCausesNoExtraProbes(t *testing.T) {
+	inPair(t, func(_ *network, a, b *host, probesDuring func(func()) int) {
+		afterReports := func(reports int) int {
+			return probesDuring(func() {
+				for range reports {
+					a.prober.Active(b.id, 100)
+				}
+				pass(activeFor)
+			})
+		}
+		none, one := afterReports(0), afterReports(1)
+		if two := afterReports(2); one > none+1 || two < 2*none {
+			t.Errorf("%d probes without traffic, %d after one datagram, and %d after two", none, one, two)
+		}
+	})
+}
