@@ -355,7 +355,7 @@ func TestMemberlistReachesStoredGatewaysOnly(t *testing.T) {
 	peer := n.hostile(1)
 	var sent []trust.GatewayID
 	g, err := New(Config{
-		Self: testID(0), Addr: n.addr,
+		Self: testID(0), Addr: n.addr, Crowd: new(node),
 		Send: func(id trust.GatewayID, _ []byte) error { sent = append(sent, id); return nil },
 		Open: func(context.Context, trust.GatewayID) (net.Conn, error) { return nil, errUnreachable },
 	})

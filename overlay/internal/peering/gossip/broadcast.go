@@ -2,7 +2,6 @@ package gossip
 
 import (
 	"context"
-	"math/rand/v2"
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
@@ -32,7 +31,7 @@ func (g *Gossip) runBroadcasts(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		}
-		for _, id := range g.draw(g.cfg.Tuning.GossipNodes) {
+		for _, id := range g.cfg.Crowd.Draw(g.cfg.Tuning.GossipNodes) {
 			if g.queue.len() > 0 && g.cfg.Control.Allow(budget.Gossip, MaxPacket) {
 				g.sendBroadcasts(id)
 			}
@@ -40,30 +39,9 @@ func (g *Gossip) runBroadcasts(ctx context.Context) {
 	}
 }
 
-// draw returns n random members, or all members if there are fewer. It looks up only the records of the members that it draws.
-func (g *Gossip) draw(n int) []trust.GatewayID {
-	if g.crowdSize() > 0 {
-		return g.cfg.Crowd.Draw(n)
-	}
-	list := g.list.Load()
-	if list == nil {
-		return nil
-	}
-	var drawn []trust.GatewayID
-	for nodes := list.Members(); len(nodes) > 0 && len(drawn) < n; {
-		i, last := rand.IntN(len(nodes)), len(nodes)-1
-		if id, ok := g.storedPeer(nodes[i]); ok {
-			drawn = append(drawn, id)
-		}
-		nodes[i] = nodes[last]
-		nodes = nodes[:last]
-	}
-	return drawn
-}
-
 // sendBroadcasts sends one member as many broadcasts as fit into a packet.
 func (g *Gossip) sendBroadcasts(peer trust.GatewayID) {
-	limit := retransmitLimit(g.cfg.Tuning.Retransmit, g.numNodes())
+	limit := retransmitLimit(g.cfg.Tuning.Retransmit, g.cfg.Crowd.Size())
 	messages := g.queue.take(MaxPacket-compoundOverhead, limit, time.Now())
 	if len(messages) == 0 {
 		return

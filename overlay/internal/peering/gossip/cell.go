@@ -7,13 +7,13 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
-// memberlist tells every member about every other member, many times, which does not scale. A large mesh is therefore
+// memberlist tells every member about every other member, many times, which does not scale. A mesh is therefore
 // split into cells of gateways whose IDs begin with the same bits, and memberlist knows only the cell of this gateway.
 // Broadcasts still go to any gateway.
 
-// Crowd gives access to all gateways of a mesh that may be large. Its methods must be quick and must not call this package.
+// Crowd gives access to all gateways of a mesh. Its methods must be quick and must not call this package.
 type Crowd interface {
-	// Size is the number of gateways of a large mesh, and 0 for a small one.
+	// Size is the number of gateways.
 	Size() int
 	// Draw returns up to n gateways that answer, at random.
 	Draw(n int) []trust.GatewayID
@@ -28,12 +28,4 @@ func Near(a, b trust.GatewayID, size int) bool {
 	commonBits := bits.LeadingZeros64(binary.BigEndian.Uint64(a[:]) ^ binary.BigEndian.Uint64(b[:]))
 	cellBits := bits.Len(uint(size/minCellSize)) - 1 // log2 of the number of cells
 	return commonBits >= cellBits
-}
-
-// crowdSize returns the number of gateways of a large mesh, and 0 for a small mesh.
-func (g *Gossip) crowdSize() int {
-	if g.cfg.Crowd == nil {
-		return 0
-	}
-	return g.cfg.Crowd.Size()
 }

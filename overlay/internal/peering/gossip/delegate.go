@@ -80,7 +80,7 @@ func (d *delegate) NotifyAlive(n *memberlist.Node) error {
 		return errNotMember
 	}
 	id, _ := trust.ParseGatewayID(n.Name) // isNode has checked the name
-	if !Near(d.cfg.Self, id, (*Gossip)(d).crowdSize()) {
+	if !Near(d.cfg.Self, id, d.cfg.Crowd.Size()) {
 		return errFar
 	}
 	return nil

@@ -30,7 +30,7 @@
 //   - A user message is memberlist's term for a message of the application, as opposed to memberlist's own messages.
 //   - A state exchange is memberlist's push/pull: two members send each other their lists of members over a stream.
 //   - A monitored peer is one whose failure the caller would notice by its own probes; see [Config].Monitored.
-//   - A cell is the part of a large mesh that one memberlist knows; see [Near].
+//   - A cell is the part of the mesh that one memberlist knows; see [Near].
 //   - Anti-entropy is the periodic comparison of record stores, outside this package, which repairs what gossip has lost.
 //   - A stored gateway has a record in the record store; see [Config].Addr.
 package gossip

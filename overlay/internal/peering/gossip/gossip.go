@@ -46,7 +46,7 @@ const (
 	streamTimeout       = 10 * time.Second
 )
 
-// Config identifies this member and says how it reaches others. Self, Addr, Send and Open are
+// Config identifies this member and says how it reaches others. Self, Addr, Send, Open and Crowd are
 // required. Callbacks are called from several goroutines; Addr must be quick and must not call this
 // package.
 type Config struct {
@@ -63,7 +63,7 @@ type Config struct {
 	Send func(peer trust.GatewayID, b []byte) error
 	// Open opens a stream of type gossip to a peer.
 	Open func(ctx context.Context, peer trust.GatewayID) (net.Conn, error)
-	// Crowd gives the size of a large mesh, and picks random gateways from it. If Crowd is nil, the mesh counts as small.
+	// Crowd gives the size of the mesh, and picks the recipients of broadcasts.
 	Crowd Crowd
 	// Monitored reports whether the caller knows that a peer is up, and would notice its failure. Such a peer gets
 	// neither pings nor periodic state exchanges; the caller must Join the peer if it is not among Members.
@@ -161,8 +161,8 @@ type userMessage struct {
 
 // New returns a member that does nothing yet.
 func New(cfg Config) (*Gossip, error) {
-	if cfg.Addr == nil || cfg.Send == nil || cfg.Open == nil {
-		return nil, errors.New("gossip: Addr, Send and Open are required")
+	if cfg.Addr == nil || cfg.Send == nil || cfg.Open == nil || cfg.Crowd == nil {
+		return nil, errors.New("gossip: Addr, Send, Open and Crowd are required")
 	}
 	self, ok := cfg.Addr(cfg.Self)
 	if !ok || !self.Is6() {
@@ -320,17 +320,6 @@ func (g *Gossip) storedPeer(n *memberlist.Node) (trust.GatewayID, bool) {
 // Counters returns the counters of packets, streams and drops, by name. All names are always present.
 func (g *Gossip) Counters() map[string]uint64 { return g.count.snapshot() }
 
-// numNodes returns the size of the mesh, which determines how often a broadcast is sent.
-func (g *Gossip) numNodes() int {
-	if n := g.crowdSize(); n > 0 {
-		return n
-	}
-	if list := g.list.Load(); list != nil {
-		return list.NumMembers()
-	}
-	return 1
-}
-
 func (g *Gossip) deliverUsers(ctx context.Context) {
 	for {
 		select {
@@ -385,7 +374,7 @@ func (g *Gossip) runPushPull(ctx context.Context) {
 			if id := members[rand.N(n)]; !g.cfg.Monitored(id) {
 				g.Join([]trust.GatewayID{id})
 			}
-			n = max(n, g.crowdSize())
+			n = max(n, g.cfg.Crowd.Size())
 			// The pause is least × (n/smallMesh)², and never less than least.
 			pause = max(least, least/(smallMesh*smallMesh)*time.Duration(n*n))
 		}

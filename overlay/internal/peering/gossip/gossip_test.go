@@ -204,7 +204,7 @@ func TestHintsThatWaitAreMerged(t *testing.T) {
 		n.hostile(i)
 	}
 	stopped, err := New(Config{
-		Self: testID(0), Addr: n.addr, Send: n.nodes[testID(0)].send, Open: n.nodes[testID(0)].open,
+		Self: testID(0), Addr: n.addr, Send: n.nodes[testID(0)].send, Open: n.nodes[testID(0)].open, Crowd: n.nodes[testID(0)],
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -228,7 +228,7 @@ func TestJoinTakesNoMoreThanAMeshCanHave(t *testing.T) {
 	n := newNetwork(t, 0)
 	n.hostile(0)
 	stopped, err := New(Config{
-		Self: testID(0), Addr: n.addr, Send: n.nodes[testID(0)].send, Open: n.nodes[testID(0)].open,
+		Self: testID(0), Addr: n.addr, Send: n.nodes[testID(0)].send, Open: n.nodes[testID(0)].open, Crowd: n.nodes[testID(0)],
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -250,7 +250,7 @@ func TestMembersAreStoredGatewaysWithTheirOwnAddress(t *testing.T) {
 	n.hostile(0)
 	n.hostile(1)
 	stopped, err := New(Config{
-		Self: testID(0), Addr: n.addr, Send: n.nodes[testID(0)].send, Open: n.nodes[testID(0)].open,
+		Self: testID(0), Addr: n.addr, Send: n.nodes[testID(0)].send, Open: n.nodes[testID(0)].open, Crowd: n.nodes[testID(0)],
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -314,7 +314,7 @@ func TestPacketNeverBlocks(t *testing.T) {
 	for i := 1; i <= peers; i++ {
 		net.hostile(i)
 	}
-	stopped, err := New(Config{Self: d.id, Addr: net.addr, Send: d.send, Open: d.open})
+	stopped, err := New(Config{Self: d.id, Addr: net.addr, Send: d.send, Open: d.open, Crowd: d})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -342,6 +342,7 @@ func TestNewChecksItsConfig(t *testing.T) {
 		"no record of us":  {Send: send, Open: open, Addr: func(trust.GatewayID) (netip.Addr, bool) { return netip.Addr{}, false }},
 		"no IPv6 of our's": {Send: send, Open: open, Addr: func(trust.GatewayID) (netip.Addr, bool) { return netip.MustParseAddr("10.0.0.1"), true }},
 	} {
+		cfg.Crowd = new(node)
 		if _, err := New(cfg); err == nil {
 			t.Errorf("%s: got no error", name)
 		}

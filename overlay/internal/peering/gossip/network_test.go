@@ -88,7 +88,7 @@ func (n *network) member(i int, change func(*Config)) *node {
 	n.nodes[d.id] = d
 	n.mu.Unlock()
 	cfg := Config{
-		Self: d.id, Addr: n.addr, Send: d.send, Open: d.open,
+		Self: d.id, Addr: n.addr, Send: d.send, Open: d.open, Crowd: d,
 		OnUser: d.onUser, OnHint: d.onHint,
 	}
 	if change != nil {
@@ -235,4 +235,18 @@ func complete(nodes []*node) bool {
 		}
 	}
 	return true
+}
+
+// Size implements Crowd. The nodes of a test form one cell, however many they are.
+func (d *node) Size() int {
+	d.net.mu.Lock()
+	defer d.net.mu.Unlock()
+	return min(len(d.net.nodes), 2*minCellSize-1)
+}
+
+// Draw implements Crowd. Memberlist's view stands for the results of probes.
+func (d *node) Draw(n int) []trust.GatewayID {
+	members := d.Members()
+	rand.Shuffle(len(members), func(i, j int) { members[i], members[j] = members[j], members[i] })
+	return members[:min(n, len(members))]
 }

@@ -17,17 +17,27 @@ const (
 	slowRetryAfter = time.Hour
 )
 
-// retryInterval returns the longest pause between two probes to each address of the peer, or 0 if there is no limit.
-// There is no limit while the peer is reachable, or while nothing needs the peer in a large mesh.
+// retryInterval returns the longest pause between two probes to each address of the peer, or 0 while the peer is reachable.
 func (pe *peer) retryInterval(now time.Time) time.Duration {
-	needed := !pe.prober.large() || pe.usedAsRelay || pe.watch.requested || pe.busy(now)
+	interval := fastRetry
 	switch {
-	case pe.watch.alive, !needed:
+	case pe.watch.alive:
 		return 0
 	case pe.meteredIdle(now), now.Sub(pe.downSince) >= slowRetryAfter, !pe.hasAnswered():
-		return slowRetry
+		interval = slowRetry
 	}
-	return fastRetry
+	return pe.spacedIfUnused(interval, now)
+}
+
+// spacedIfUnused lengthens an interval for an unreachable and unused peer to the interval of an idle path.
+func (pe *peer) spacedIfUnused(d time.Duration, now time.Time) time.Duration {
+	switch {
+	case !pe.unused(now):
+		return d
+	case now.Sub(pe.downSince) >= longOutage:
+		return max(d, longOutageFactor*pe.prober.idleSpacing())
+	}
+	return max(d, pe.prober.idleSpacing())
 }
 
 // hasAnswered reports whether the peer has answered in this run, or directly in the previous run.

@@ -132,8 +132,8 @@ func TestRetryIntervalOfAnUnreachablePeer(t *testing.T) {
 		{name: "small mesh", outage: 50 * time.Minute, least: fastRetry, most: fastRetry},
 		{name: "long outage", outage: 2 * time.Hour, least: slowRetry, most: slowRetry},
 		{name: "idle and metered", metered: true, outage: 50 * time.Minute, least: slowRetry, most: slowRetry},
-		{name: "busy in a large mesh", others: 2 * Large, busy: true, outage: 10 * time.Minute, least: fastRetry, most: fastRetry},
-		{name: "idle in a large mesh", others: 2 * Large, outage: 50 * time.Minute, least: 10 * time.Minute, most: time.Hour},
+		{name: "busy in a large mesh", others: 96, busy: true, outage: 10 * time.Minute, least: fastRetry, most: fastRetry},
+		{name: "idle in a large mesh", others: 96, outage: 50 * time.Minute, least: 80 * time.Second, most: 82 * time.Second},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			n := newNetwork(t)

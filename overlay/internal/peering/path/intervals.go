@@ -2,6 +2,7 @@ package path
 
 import (
 	"math/bits"
+	"slices"
 	"time"
 )
 
@@ -69,10 +70,11 @@ const (
 // backup. Most results include jitter, so a call changes jitterState.
 func (pe *peer) interval(a *address, now time.Time) time.Duration {
 	var d time.Duration
-	onlyAddress := len(pe.addresses) == 1 && pe.idleInLargeMesh(now) // There are no RTTs to compare.
+	isRival := func(other *address) bool { return other != a && other.validated }
+	onlyAddress := pe.unused(now) && !slices.ContainsFunc(pe.addresses, isRival) // There are no RTTs to compare.
 	switch {
-	case a.dead && pe.idleInLargeMesh(now):
-		// The interval is random, because otherwise no gateway would probe for minutes after a partition.
+	case a.dead && pe.unused(now) && !pe.metered():
+		// The interval is random, because otherwise no gateway of a large mesh would probe for minutes after a partition.
 		mean := time.Duration(pe.prober.gateways()) * deadIntervalPerPeer * a.outageFactor(now)
 		return minPathInterval + a.randomUpTo(2*mean)
 	case a.dead:

@@ -23,9 +23,10 @@ import (
 const (
 	// reflectorInterval is the interval between probes to the reflector.
 	reflectorInterval = time.Second
-	// idleReflectorInterval applies instead while all paths are idle, if the mesh is large or there is no NAT. At a
-	// leaf, it applies while no path is active.
-	idleReflectorInterval = 5 * time.Second
+	// idleReflectorInterval applies instead while all paths are idle and there is no NAT, and at a leaf while no path is
+	// active. Behind a NAT, the interval of an idle gateway grows by reflectorIntervalPerPeer up to this value.
+	idleReflectorInterval    = 5 * time.Second
+	reflectorIntervalPerPeer = 30 * time.Millisecond
 	// reflectorReplies is the number of replies after which another peer may become the reflector.
 	reflectorReplies = 60
 
@@ -191,13 +192,16 @@ func (p *Prober) probeReflector(probe *pendingProbe) {
 func (pe *peer) intervalAsReflector(now time.Time) time.Duration {
 	p := pe.prober
 	inactiveLeaf := p.cfg.Leaf && now.Sub(p.lastActive) >= activeFor
+	idle := now.Sub(p.lastUsed) >= busyFor
 	switch {
 	case pe.meteredIdle(now):
 		return maxPathInterval
 	case inactiveLeaf && !pe.traits.ServesLeaves: // A home gateway becomes the reflector, and not a replica.
 		return minLeafInterval
-	case inactiveLeaf, now.Sub(p.lastUsed) >= busyFor && (p.large() || pe.path.noNAT):
+	case inactiveLeaf, idle && pe.path.noNAT:
 		return idleReflectorInterval
+	case idle:
+		return min(max(reflectorInterval, time.Duration(p.gateways())*reflectorIntervalPerPeer), idleReflectorInterval)
 	}
 	return reflectorInterval
 }

@@ -254,8 +254,7 @@ func (p *Prober) OnProbe(id trust.GatewayID, boot trust.BootID) {
 	p.wakeUpIfNeeded()
 }
 
-// ProbeCurrent probes the selected path of a reachable peer now. In a large mesh, the next regular probe may be
-// 25 s away.
+// ProbeCurrent probes the selected path of a reachable peer now. The next regular probe may be minutes away.
 func (p *Prober) ProbeCurrent(id trust.GatewayID) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

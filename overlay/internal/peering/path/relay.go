@@ -8,6 +8,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/via"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
@@ -82,6 +83,10 @@ func (p *Prober) SetTLSPaths(id trust.GatewayID, paths []via.Path) {
 		delete(p.tlsPaths, id)
 	}
 }
+
+// relaySearchDelay returns how long a new peer may be silent before relays are tried. The peer answers only after
+// it has this gateway's record, which takes longer in a larger mesh.
+func (p *Prober) relaySearchDelay() time.Duration { return loop.Scale(relaySearchAfter, p.gateways()) }
 
 // restartRelaySearches is called when a new relay is available. It resets the backoff of the relay search for every
 // peer that is unreachable or whose path has a defect.
@@ -223,7 +228,7 @@ func (pe *peer) probeNextFallbacks(now time.Time) {
 	relays := p.relaysTo(pe)
 	count := relaysWanted
 	// If the first attempt has failed and the peer is unreachable, each further attempt tries more relays at once.
-	if search.attempts > 0 && pe.retryInterval(now) > 0 {
+	if search.attempts > 0 && !pe.watch.alive {
 		count = relaysCompared
 	}
 	for range min(count, len(relays)) {
@@ -240,7 +245,7 @@ func (pe *peer) probeNextFallbacks(now time.Time) {
 	backoff := min(minRelayBackoff<<doublings, maxRelayBackoff)
 	search.due = now.Add(backoff + p.slack)
 	// A random delay spreads the searches of the many gateways that have lost the same idle peer.
-	if pe.path != nil && pe.idleInLargeMesh(now) {
+	if pe.path != nil && pe.unused(now) {
 		search.due = search.due.Add(pe.path.randomUpTo(time.Duration(p.gateways()) * deadIntervalPerPeer))
 	}
 	search.attempts++

@@ -19,8 +19,7 @@ type Path struct {
 
 	// Watched says that a route fails over if the path is not steady.
 	Watched bool
-	// IdleDown says that the path does not answer and that this is not urgent: the mesh is large, and
-	// the path is idle and not watched.
+	// IdleDown says that the path does not answer and that this is not urgent: the path is idle and not watched.
 	IdleDown bool
 	// Duplicate says that two machines with the peer's identity have answered recently. SeesDuplicate says that the
 	// peer reports two machines with this gateway's identity.
@@ -150,7 +149,7 @@ func (pe *peer) current() (Path, bool) {
 	}
 	heldDown := p.Alive && !p.Steady
 	p.Watched = pe.watch.requested || pe.watch.requestedWhileBusy || heldDown
-	p.IdleDown = !p.Alive && pe.idleInLargeMesh(time.Now())
+	p.IdleDown = !p.Alive && pe.unused(time.Now())
 	p.Duplicate = !pe.watch.duplicateUntil.IsZero()
 	p.SeesDuplicate = pe.watch.peerSeesDuplicate
 	p.Relay = a.relayID()

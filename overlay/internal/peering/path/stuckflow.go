@@ -14,7 +14,7 @@ const stuckAfter = 10 * time.Second
 func (pe *peer) probeAroundStuckFlow(now time.Time) {
 	p := pe.prober
 	hasUDPPath := pe.direct() && pe.path.kind() <= kindSecondPort
-	if p.cfg.SecondPort == nil || hasUDPPath || pe.idleInLargeMesh(now) {
+	if p.cfg.SecondPort == nil || hasUDPPath {
 		return
 	}
 	var last *address // the direct address that answered last
@@ -28,7 +28,8 @@ func (pe *peer) probeAroundStuckFlow(now time.Time) {
 			last = a
 		}
 	}
-	if last == nil || now.Sub(last.lastReply) < stuckAfter || now.Sub(last.created) < stuckAfter ||
+	patience := pe.spacedIfUnused(stuckAfter, now)
+	if last == nil || now.Sub(last.lastReply) < patience || now.Sub(last.created) < patience ||
 		!p.allowed(Candidate{Via: last.via, Source: last.source}) {
 		return
 	}

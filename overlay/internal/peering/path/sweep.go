@@ -22,6 +22,8 @@ const (
 	sweepAfterOutage = 20 * time.Second
 	// sweepGap is the time between two peers of a sweep, which gives 50 probes a second.
 	sweepGap = 20 * time.Millisecond
+	// maxSweepDuration is how long a sweep may take.
+	maxSweepDuration = 3 * time.Second
 	// minSweepInterval is the minimum time between two sweeps.
 	minSweepInterval = 5 * time.Second
 )

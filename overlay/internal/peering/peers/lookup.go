@@ -10,7 +10,6 @@ import (
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
-	"github.com/planetmesh/planetmesh/overlay/internal/peering/path"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 )
 
@@ -69,9 +68,6 @@ func (g *Registry) Newer(theirs []record.DigestEntry) (send []*record.Record, wa
 
 // Equivocators returns how many gateways have signed two records with one sequence number.
 func (g *Registry) Equivocators() int { return len(g.book.Equivocations()) }
-
-// Large reports whether the settings of docs/decisions/0009-large-meshes.md apply.
-func (g *Registry) Large() bool { return g.Size()-1 > path.Large }
 
 // Metered reports whether the traffic with a gateway is paid by volume, at that gateway or at this one.
 func (g *Registry) Metered(id trust.GatewayID) bool {

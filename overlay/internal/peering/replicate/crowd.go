@@ -13,13 +13,8 @@ type Crowd struct {
 	Peers    *peers.Table
 }
 
-// Size returns the number of gateways of a large mesh, and 0 for a small one.
-func (c Crowd) Size() int {
-	if !c.Registry.Large() {
-		return 0
-	}
-	return c.Registry.Size()
-}
+// Size returns the number of gateways.
+func (c Crowd) Size() int { return c.Registry.Size() }
 
 // Addr is gossip.Config.Addr: it returns the overlay address of a gateway. The result is false if either side is a leaf,
 // because a gateway's memberlist knows no leaves, and a leaf's memberlist knows no other member.

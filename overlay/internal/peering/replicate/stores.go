@@ -15,7 +15,6 @@ type Registry interface {
 	Directory() *record.Book
 	Draw(n int, fits func(trust.GatewayID) bool) []trust.GatewayID
 	Issuers() []*record.Record
-	Large() bool
 	Metered(id trust.GatewayID) bool
 	Newer(theirs []record.DigestEntry) (send []*record.Record, want []trust.GatewayID)
 	Offer(raw []byte, from peers.Source) (*record.Record, error)

@@ -12,11 +12,7 @@ import (
 const recentOutage = time.Hour
 
 // InRecentOutage reports whether this gateway should try its seeds often, because a peer has recently stopped answering.
-// In a large mesh some peer is always down, so there the result is true only while no peer answers.
 func (s *Service) InRecentOutage() bool {
-	if s.cfg.Registry.Large() && !s.isolated() {
-		return false
-	}
 	return slices.ContainsFunc(s.cfg.Registry.All(), func(r *record.Record) bool {
 		return s.cfg.Peers.Knows(r.ID) && !s.cfg.Registry.Intermittent(r) && s.recentlyLost(r)
 	})

@@ -14,7 +14,6 @@ type Registry interface {
 	Expired() []*record.Record
 	Granted(addr netip.Addr, yield func(site string) bool)
 	Intermittent(r *record.Record) bool
-	Large() bool
 	Metered(id trust.GatewayID) bool
 	OnceGranted(addr netip.Addr) bool
 }

@@ -46,14 +46,14 @@ func (s *Site) NotifyRevoked(r *record.Record) {
 	}
 }
 
-// PeerDown is called when a peer with fast failure detection stops answering. If the peer is a gateway of this site and
-// the mesh is large, PeerDown queues a report to all peers.
+// PeerDown is called when a peer with fast failure detection stops answering. If the peer is a gateway of this site,
+// PeerDown queues a report to all peers.
 //
-// The report speeds up the failover. In a large mesh, other sites use fast failure detection only while they send to a
+// The report speeds up the failover. Other sites use fast failure detection only while they send to a
 // gateway. The gateway's standby always uses fast detection, and so may notice the failure first.
 func (s *Site) PeerDown(id trust.GatewayID) {
 	r, known := s.cfg.Registry.Get(id)
-	if !known || !s.cfg.Registry.Large() || !peers.SameSite(r.Chain, s.cfg.Self.Chain()) {
+	if !known || !peers.SameSite(r.Chain, s.cfg.Self.Chain()) {
 		return
 	}
 	select {

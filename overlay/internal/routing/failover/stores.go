@@ -8,7 +8,6 @@ import (
 // Registry is the part of peers.Registry that this package uses.
 type Registry interface {
 	peers.Reader
-	Large() bool
 }
 
 // Revocations is the part of trustdb.Revocations that this package uses.

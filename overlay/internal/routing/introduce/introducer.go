@@ -184,7 +184,7 @@ func (i *Introducer) Run(ctx context.Context) error {
 // A seed may be the only known address of the lost peer, and the prober does not know whose address a seed is.
 // retrySeeds also calls the gateways of Config.Awaited, the addresses of Connect, and a clone of this gateway.
 func (i *Introducer) retrySeeds(ctx context.Context) {
-	for loop.Sleep(ctx, loop.Aligned(seedPause)) {
+	for loop.Sleep(ctx, loop.Aligned(i.cfg.Registry.Scale(seedPause))) {
 		silent := slices.DeleteFunc(i.cfg.Discovery.ConfiguredSeeds(), i.cfg.Peers.IsLiveEndpoint)
 		if len(silent) > 0 && !i.cfg.Discovery.InRecentOutage() {
 			silent = nil

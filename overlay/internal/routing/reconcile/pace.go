@@ -20,9 +20,16 @@ const (
 	maxPause        = 3 * time.Second
 )
 
-// maxDeferral is how long the loss of an unused path may wait for a pass. When a large mesh is partitioned, such
-// paths time out one by one for minutes.
-const maxDeferral = 10 * time.Second
+// The loss of an unused path may wait for a pass. When a large mesh is partitioned, such paths time out one by one for minutes.
+const (
+	deferralPerGateway = 50 * time.Millisecond
+	maxDeferral        = 10 * time.Second
+)
+
+// deferral returns how long a change of TriggerLater waits in a mesh of some gateways.
+func deferral(gateways int) time.Duration {
+	return min(time.Duration(gateways)*deferralPerGateway, maxDeferral)
+}
 
 // pace is the rate limit of passes.
 type pace struct {

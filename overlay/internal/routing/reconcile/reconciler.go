@@ -196,7 +196,7 @@ func (c *Reconciler) Run(ctx context.Context) error {
 		case <-c.dirty:
 		case <-c.pace.later: // TriggerLater only shortens the wait
 			if c.pace.deferred.Load() {
-				timeout = min(timeout, maxDeferral)
+				timeout = min(timeout, deferral(c.cfg.Registry.Len()))
 			}
 			continue
 		case <-time.After(c.cfg.LANs.UntilNextTimer(time.Now(), timeout)):

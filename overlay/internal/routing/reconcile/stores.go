@@ -15,7 +15,6 @@ type Registry interface {
 	Expired() []*record.Record
 	History() []peers.Member
 	IsIssuer(r *record.Record) bool
-	Large() bool
 	Len() int
 	OnDemand(trust.GatewayID) bool
 }

@@ -40,8 +40,7 @@ func TestOnlyADelayOfAllPeersCounts(t *testing.T) {
 				if got := b.Slack(); got != c.want {
 					t.Errorf("slack %v, want %v", got, c.want)
 				}
-				time.Sleep(peakHalfLife) // virtual
-				replies(b, time.Second, 0, 0, 0)
+				replies(b, 2*peakHalfLife, 0, 0, 0)
 				if got := b.Slack(); (got > 0) != (c.want > 0) || got > c.want/2 {
 					t.Errorf("slack %v soon after the queue has drained, and %v before", got, c.want)
 				}

@@ -6,28 +6,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
-// A few probes for each pair of gateways add up to millions in a large mesh. In such a mesh, an idle path is
-// validated once and then not probed for a long time, whether the path answers or not
+// A gateway with a standby is watched by that standby, which reports its failure, and by the peers that send it traffic
 // (docs/decisions/0009-large-meshes.md).
-const (
-	// Large is the number of peers above which a mesh is large.
-	Large = 48
-	// maxSweepDuration is how long a sweep may take.
-	maxSweepDuration = 3 * time.Second
-)
-
-func (p *Prober) large() bool { return p.gateways() > Large }
-
-// idleInLargeMesh reports whether the path of a peer is idle and unwatched in a large mesh.
-func (pe *peer) idleInLargeMesh(now time.Time) bool {
-	return pe.prober.large() && !pe.usedAsRelay && !pe.watch.requested && !pe.busy(now)
-}
-
-// relaySearchDelay returns how long a new peer may be silent before relays are tried. The peer answers only after
-// it has this gateway's record, which takes longer in a larger mesh.
-func (p *Prober) relaySearchDelay() time.Duration {
-	return relaySearchAfter * time.Duration(max(1, p.gateways()/(4*Large)))
-}
 
 // WatchWhileBusy replaces the set of peers that are watched while their paths carry packets. Unlike Watch, it costs no
 // extra probes on an idle path.
@@ -78,7 +58,3 @@ func (p *Prober) OnStandbyReport(id trust.GatewayID) {
 	p.schedule(pe, now)
 	p.wakeUpIfNeeded()
 }
-
-// gateways returns the number of peers that are not leaves. All gateways count about the same number, and so probe
-// at the same rate.
-func (p *Prober) gateways() int { return len(p.peers) - len(p.leaves) }
