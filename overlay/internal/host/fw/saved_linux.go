@@ -4,7 +4,9 @@ import (
 	"fmt"
 	"reflect"
 	"slices"
+	"strings"
 
+	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
 	"github.com/google/nftables/userdata"
 	"golang.org/x/sys/unix"
@@ -38,7 +40,10 @@ func (f *Firewall) moveProtectedBack(d Desired) {
 	if err != nil {
 		return
 	}
-	if len(tables) > 1 && tables[0].Name == p.table.name {
+	// The table of the previous process does not count, because the kernel will delete it without a notification.
+	own := slices.IndexFunc(tables, func(t *nftables.Table) bool { return t.Name == p.table.name })
+	other := slices.IndexFunc(tables, func(t *nftables.Table) bool { return !strings.HasPrefix(t.Name, protectedPrefix(f.link)) })
+	if own < other {
 		p.digest = ""
 		p.content = nil
 		f.updateProtected(d)

@@ -130,6 +130,21 @@ func TestOwnedTableIsNeverListedFirst(t *testing.T) {
 			t.Errorf("after %q, a second Repair has changed the ruleset, and returns %v", change, err)
 		}
 	}
+
+	// At a takeover, the previous table ends later, and the kernel announces no change.
+	sh(t, "nft flush ruleset")
+	next, err := Open(Config{Link: "pm0", Keep: true})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer next.Close()
+	mustApply(t, next, withAllFeatures(t))
+	if err := f.protected.close(); err != nil {
+		t.Fatal(err)
+	}
+	if tables := sh(t, "nft list tables"); strings.HasPrefix(tables, "table inet "+protectedPrefix("pm0")) {
+		t.Errorf("after a takeover, the tables are:\n%s", tables)
+	}
 }
 
 // The gateway has the overlay interface pm9 here, so the interface pm0 of the world is an uplink.
