@@ -195,8 +195,13 @@ func strandedNetworks(facts hostnet.Facts, announced, granted []netip.Prefix) []
 		isInner := r.Interface != "" && !slices.Contains(uplinks, r.Interface)
 		return isInner || staysInSite(facts, r, uplinks, granted)
 	}
+	// The overlay interface has the source address that meshd has chosen, which says nothing about the network.
+	addresses := slices.DeleteFunc(hostAddresses(facts), func(a fw.Subnet) bool {
+		link, _ := facts.Interface(a.Link)
+		return link.Ours
+	})
 	isReached := func(p netip.Prefix) bool {
-		hasAddress := slices.ContainsFunc(hostAddresses(facts), func(a fw.Subnet) bool { return p.Overlaps(a.Prefix) })
+		hasAddress := slices.ContainsFunc(addresses, func(a fw.Subnet) bool { return p.Overlaps(a.Prefix) })
 		isListed := slices.ContainsFunc(facts.Unencrypted, p.Overlaps)
 		return hasAddress || isListed || slices.ContainsFunc(slices.Concat(facts.SpecificRoutes(p), facts.SummaryRoutes(p)), leadsIntoSite)
 	}

@@ -112,8 +112,10 @@ func TestSiteIsStrandedOnlyIfNoAnnouncedNetworkIsReached(t *testing.T) {
 		"an address of the host":   {link: "eth0", address: "10.2.0.1/32"},
 	} {
 		router := netip.MustParseAddr("172.16.0.1")
+		overlay := card("pm0", "10.2.0.0/32")
+		overlay.Ours = true
 		facts := hostnet.Facts{
-			Interfaces:  []hostnet.Interface{card("eth0", "172.16.0.2/30"), card("lan0"), card("lo", tt.address)},
+			Interfaces:  []hostnet.Interface{card("eth0", "172.16.0.2/30"), card("lan0"), card("lo", tt.address), overlay},
 			Unencrypted: tt.unencrypted,
 			Routes: hostnet.NewRouteTable(hostnet.HostRoute{Prefix: everywhere[0], Interface: "eth0", NextHop: router},
 				hostnet.HostRoute{Prefix: announced[0], Interface: tt.link, NextHop: router}),
