@@ -12,6 +12,7 @@ func buffers(n, size int) [][]byte {
 	// The stride is the smallest distance of at least size bytes that is a whole number of pages plus cacheOffset.
 	stride := (size-cacheOffset+pageSize-1)&^(pageSize-1) + cacheOffset
 	all := make([]byte, n*stride)
+	releasePages(all)
 	out := make([][]byte, n)
 	for i := range out {
 		out[i] = all[i*stride:][:size:size]
