@@ -23,6 +23,9 @@ import (
 // which peers have it. The gateway may not reach the issuer, and must fail closed after policydb.Transit.
 var holderSearches = [...]time.Duration{3 * time.Second, 6 * time.Second}
 
+// ackTimeout is how long an issuer may take. All gateways connect to it at once, and gossip would add to its load.
+const ackTimeout = 4 * peerapi.Timeout
+
 // acknowledgements is the state with which a Broadcaster recognises and delivers acknowledgements.
 type acknowledgements struct {
 	unsent atomic.Pointer[record.Record] // the newest acknowledgement of this gateway, until RunAcknowledgements takes it
@@ -66,7 +69,7 @@ func (b *Broadcaster) RunAcknowledgements(ctx context.Context) error {
 			continue
 		}
 		issuers := slices.DeleteFunc(b.cfg.Registry.Issuers(), func(issuer *record.Record) bool { return !b.cfg.Peers.Alive(issuer.ID) })
-		results := b.cfg.API.AskAll(ctx, peerapi.Timeout, issuers, peerapi.Same(peerapi.Request{Op: peerapi.OpAcknowledge, Object: r.Raw}))
+		results := b.cfg.API.AskAll(ctx, ackTimeout, issuers, peerapi.Same(peerapi.Request{Op: peerapi.OpAcknowledge, Object: r.Raw}))
 		failed := len(results) == 0 || slices.ContainsFunc(results, func(result peerapi.Result) bool { return result.Err != nil })
 		if current, ok := b.cfg.Registry.Get(r.ID); ok && failed {
 			b.SendRecord(current)
