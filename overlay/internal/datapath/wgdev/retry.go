@@ -417,8 +417,8 @@ func (r *retrier) retry(now time.Time) {
 			}
 			continue
 		}
-		if !r.control.Allow(budget.Urgent, initiationSize+responseSize) {
-			a.due = now.Add(budget.Retry)
+		if r.control.Overloaded() || !r.control.Allow(budget.Urgent, initiationSize+responseSize) {
+			a.due = now.Add(budget.Retry + r.control.Slack()) // WireGuard retransmits meanwhile
 			continue
 		}
 		a.retries++

@@ -25,7 +25,7 @@ func newFast(c Config, t tun.Device, bind conn.Bind) (Driver, error) {
 	log := newLogger(c.Logger)
 	dev, err := wgfast.New(wgfast.Config{
 		Interface: t, Bind: bind, Compact: c.Kind == meshtypes.DeviceNetstack && c.ShortBuffers, Private: wgfast.Key(c.PrivateKey.Bytes()),
-		Offload: c.Offload, Egress: c.Egress, NoRoute: c.NoRoute, Now: c.Now, AES: c.AES,
+		Offload: c.Offload, Egress: c.Egress, NoRoute: c.NoRoute, Now: c.Now, AES: c.AES, Slack: c.Control.Slack,
 		OnInitiation: c.onInitiation,
 		OnError:      func(what string, err error) { log.Errorf("%s: %v", what, err) },
 	})

@@ -47,6 +47,8 @@ type Config struct {
 	OnInitiation func(Key)
 	// Now is the wall clock for the timestamps of handshake initiations; nil means time.Now.
 	Now func() time.Time
+	// Slack returns how much later than usual an answer arrives, because this host is overloaded. It may be nil.
+	Slack func() time.Duration
 }
 
 // Device is a WireGuard device. It is up, with an open bind, from Up or from the interface's event "up" until the
@@ -137,6 +139,7 @@ func New(c Config) (*Device, error) {
 		d.maxPacketSize = mtu
 	}
 	d.mtu.Store(int32(mtu))
+	d.window.slack = c.Slack
 	if c.Egress == nil {
 		c.Egress = egress.NewSender()
 	}

@@ -63,7 +63,12 @@ func (p *Peer) sendInitiation(retransmission bool) {
 		p.retransmissions = 0
 	}
 	now := d.now()
-	sentRecently := p.hasSent && now-p.lastSent < rekeyTimeout
+	// A new initiation would make the late response to the last one invalid.
+	pause := rekeyTimeout
+	if p.handshake != nil && !retransmission {
+		pause += d.window.patience()
+	}
+	sentRecently := p.hasSent && now-p.lastSent < pause
 	if p.removed || !d.running.Load() || sentRecently {
 		p.mu.Unlock()
 		return
@@ -89,7 +94,7 @@ func (p *Peer) sendInitiation(retransmission bool) {
 	p.mu.Unlock()
 	p.timers.clear(keepaliveTimer) // the initiation makes a keepalive unnecessary
 	p.sendHandshake([][]byte{b}, len(b))
-	p.setTimer(retransmitTimer, rekeyTimeout+jitter())
+	p.setTimer(retransmitTimer, rekeyTimeout+d.window.patience()+jitter())
 }
 
 // abortHandshakeLocked discards the handshake that this device initiated, if there is any.

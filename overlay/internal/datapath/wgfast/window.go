@@ -12,12 +12,16 @@ const (
 	windowSize = 64
 	// windowTimeout is how long an unanswered handshake keeps its place. It exceeds the longest RTT on earth, 0.7 s.
 	windowTimeout = time.Second
+	// slackFactor multiplies Config.Slack, because a handshake waits behind other handshakes at both ends.
+	slackFactor = 3
 )
 
 // handshakeWindow bounds the handshakes that a device initiates. As in a congestion window, each completed handshake
 // makes room for the next, so a device with packets for hundreds of peers initiates only as fast as responses arrive.
-// Retransmissions need no place, so that silent peers do not keep other peers waiting. The zero value is empty.
+// Retransmissions need no place, so that silent peers do not keep other peers waiting.
 type handshakeWindow struct {
+	slack func() time.Duration // Config.Slack
+
 	mu      sync.Mutex          // guards the fields below; taken after Peer.mu
 	started map[*Peer]time.Time // when each peer got its place
 	waiting []*Peer             // in the order of their arrival
@@ -66,12 +70,22 @@ func (w *handshakeWindow) advance() {
 	}
 }
 
-// takePlaceLocked gives a peer a place, and reports false if the window is full.
-func (w *handshakeWindow) takePlaceLocked(p *Peer) bool {
-	if len(w.started) == windowSize {
-		maps.DeleteFunc(w.started, func(_ *Peer, at time.Time) bool { return time.Since(at) >= windowTimeout })
+// patience returns what an overloaded device adds to the timeouts of a handshake.
+func (w *handshakeWindow) patience() time.Duration {
+	if w.slack == nil {
+		return 0
 	}
-	if len(w.started) == windowSize {
+	return slackFactor * w.slack()
+}
+
+// takePlaceLocked gives a peer a place, and reports false if the window is full. The window shrinks as its timeout grows.
+func (w *handshakeWindow) takePlaceLocked(p *Peer) bool {
+	timeout := windowTimeout + w.patience()
+	size := int(windowSize * windowTimeout / timeout)
+	if len(w.started) >= size {
+		maps.DeleteFunc(w.started, func(_ *Peer, at time.Time) bool { return time.Since(at) >= timeout })
+	}
+	if len(w.started) >= size {
 		return false
 	}
 	if w.started == nil {
@@ -89,9 +103,10 @@ func (w *handshakeWindow) scheduleLocked() {
 	if len(w.waiting) == 0 {
 		return
 	}
-	wait := windowTimeout
+	timeout := windowTimeout + w.patience()
+	wait := windowTimeout // the overload may end sooner
 	for _, at := range w.started {
-		wait = min(wait, windowTimeout-time.Since(at))
+		wait = min(wait, timeout-time.Since(at))
 	}
 	w.timer = time.AfterFunc(wait, w.advance)
 }

@@ -61,3 +61,22 @@ func TestCompletedHandshakeMakesRoomAtOnce(t *testing.T) {
 		}
 	})
 }
+
+func TestWindowShrinksAndWaitsLongerUnderOverload(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := handshakeWindow{slack: func() time.Duration { return time.Second }}
+		places := func() (n int) {
+			for w.takePlaceLocked(new(Peer)) {
+				n++
+			}
+			return n
+		}
+		first := places()
+		time.Sleep(windowTimeout) // virtual
+		early := places()
+		time.Sleep(slackFactor * time.Second) // virtual
+		if late := places(); first != windowSize/4 || early != 0 || late != first {
+			t.Errorf("%d places at first, %d after the usual timeout, and %d after the longer timeout", first, early, late)
+		}
+	})
+}

@@ -80,7 +80,7 @@ func (pe *peer) interval(a *address, now time.Time) time.Duration {
 	case a.dead:
 		return a.jittered(a.deadInterval(now))
 	case a.test.running:
-		return burstGap
+		return a.stretched(burstGap)
 	case a.watched():
 		return a.jittered(pe.watchedInterval())
 	case a == pe.path && pe.isActive(now):

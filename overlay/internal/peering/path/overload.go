@@ -158,7 +158,8 @@ func (a *address) takeTokens(now time.Time) bool {
 
 // nextBatch returns when to ask the budget again. All refused work gets the same time, and so shares one wake-up.
 func (p *Prober) nextBatch(now time.Time) time.Time {
-	return now.Add(budget.Retry - now.Sub(p.created)%budget.Retry)
+	pause := budget.Retry + min(p.slack, time.Second).Truncate(budget.Retry) // The bucket holds the tokens of a second.
+	return now.Add(pause - now.Sub(p.created)%pause)
 }
 
 // spend takes the tokens of probes that cannot wait, and returns those probes.

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/via"
 )
 
 // inPair runs f with a gateway, its peer, and a function that counts the gateway's probes during another function.
@@ -62,6 +63,23 @@ func TestPeerThatAnswersLateStaysUpAndGetsFewerProbes(t *testing.T) {
 		defer a.mu.Unlock()
 		if slices.ContainsFunc(a.changes, func(c change) bool { return !c.path.Alive }) {
 			t.Error("the slow peer was reported down")
+		}
+	})
+}
+
+func TestPeerThatAnswersLateIsNotTakenForAFirewall(t *testing.T) {
+	inPair(t, func(n *network, a, b *host, _ func(func()) int) {
+		a.prober.mu.Lock()
+		a.prober.cfg.SendFramed = func(id trust.GatewayID, to via.Path, challenge [16]byte, _ bool) error {
+			return a.SendProbe(id, to, challenge, probeSize)
+		}
+		a.prober.mu.Unlock()
+		n.setDelay("192.0.2.2", lossTimeout)
+		pass(time.Minute)
+		a.prober.Suspect(b.id)
+		pass(5 * time.Minute)
+		if blocked := a.prober.Counters().Blocked; blocked > 0 || !a.path(b).Alive {
+			t.Errorf("the path was blocked %d times, and is %+v", blocked, a.path(b))
 		}
 	})
 }

@@ -210,6 +210,8 @@ func (pe *peer) maySearch(now time.Time) bool {
 	}
 	// The reply to a direct check may be waiting in this gateway's own queue.
 	mayStillAnswer := pe.path == nil && now.Sub(pe.downSince) < p.slack
+	// An overloaded gateway leaves its few probes to the direct addresses, unless traffic waits.
+	mayStillAnswer = mayStillAnswer || !pe.needed(now) && p.cfg.Control.Overloaded()
 	if !mayStillAnswer && p.cfg.Control.Allow(pe.class(now), relaySearchCost) {
 		return true
 	}

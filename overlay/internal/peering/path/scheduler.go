@@ -214,9 +214,9 @@ func (p *Prober) expire(now time.Time) {
 			continue
 		}
 		probe.countAsLost()
-		if probe.purpose == plainProbe && probe.size == probeSize {
+		if probe.purpose != comparisonProbe && probe.size == probeSize {
 			p.overdue = append(p.overdue, probe)
-		} else { // The test that has sent the probe is over.
+		} else { // The comparison or the MTU search is over.
 			delete(p.outstanding, probe.challenge)
 		}
 	}

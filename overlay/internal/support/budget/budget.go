@@ -175,11 +175,11 @@ func (b *Budget) Slack() time.Duration {
 	return min(slackFactor*max(0, b.delayLocked(now)-target, b.peak.at(now)-target), maxSlack)
 }
 
-// Overloaded reports whether the delay is so long that a missing answer says nothing about a peer or a firewall.
-func (b *Budget) Overloaded() bool {
-	if b == nil {
-		return false
-	}
+// Overloaded reports whether the recent delay was so long that a missing answer says nothing about a peer or a firewall.
+func (b *Budget) Overloaded() bool { return b.Slack() > slackFactor*(overload-target) }
+
+// overloadedNow is Overloaded without the memory of a peak.
+func (b *Budget) overloadedNow() bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.delayLocked(time.Now()) > overload

@@ -24,15 +24,15 @@ const (
 func (b *Budget) Watch(ctx context.Context, warn func(text string)) {
 	for b.overloaded.Wait(ctx) {
 		began := time.Now()
-		for b.Overloaded() && time.Since(began) < warnAfter && loop.Sleep(ctx, time.Second) {
+		for b.overloadedNow() && time.Since(began) < warnAfter && loop.Sleep(ctx, time.Second) {
 			b.overloaded.Clear()
 		}
-		if !b.Overloaded() {
+		if !b.overloadedNow() {
 			continue
 		}
 		warn(b.warning())
 		for last := time.Now(); time.Since(last) < clearAfter && loop.Sleep(ctx, time.Second); {
-			if b.Overloaded() {
+			if b.overloadedNow() {
 				last = time.Now()
 			}
 		}

@@ -12,6 +12,8 @@ const (
 	// IdleAfter is the time without traffic or a change after which a gateway is idle. It exceeds the 25 s between
 	// two reports of traffic on a path.
 	IdleAfter = 30 * time.Second
+	// slackFactor multiplies Slack for a loop that polls, because there are a dozen such loops.
+	slackFactor = 4
 	// alignmentSlack keeps a loop that has woken slightly early by the wall clock from running twice.
 	alignmentSlack = 500 * time.Millisecond
 )
@@ -79,12 +81,12 @@ func (a *Activity) Idle() (resumed <-chan struct{}, idle bool) {
 }
 
 // Extend extends a pause below IdleInterval to the next shared wake-up if the gateway is idle. It then also returns the
-// channel of Idle, so that the caller can end the pause early. Otherwise it returns pause plus Slack, and nil.
+// channel of Idle, so that the caller can end the pause early. Otherwise it returns pause, which an overload lengthens, and nil.
 func (a *Activity) Extend(pause time.Duration) (_ time.Duration, resumed <-chan struct{}) {
 	if resumed, idle := a.Idle(); idle && pause < IdleInterval {
 		return Aligned(IdleInterval), resumed
 	}
-	return pause + a.Slack(), nil
+	return pause + slackFactor*a.Slack(), nil
 }
 
 // Sleep sleeps for pause, which must be positive, or longer while the gateway is idle (see Extend). It reports whether ctx is

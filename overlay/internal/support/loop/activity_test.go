@@ -49,8 +49,8 @@ func TestPollingSlowsDownUnderOverload(t *testing.T) {
 		const slack = 3 * time.Second
 		began := time.Now()
 		NewActivity(func() time.Duration { return slack }).Sleep(t.Context(), time.Second)
-		if slept := time.Since(began); slept != time.Second+slack {
-			t.Errorf("slept for %v, want %v", slept, time.Second+slack)
+		if slept := time.Since(began); slept != time.Second+slackFactor*slack {
+			t.Errorf("slept for %v, want %v", slept, time.Second+slackFactor*slack)
 		}
 	})
 }
