@@ -2,6 +2,7 @@ package wgfast
 
 import (
 	"testing"
+	"testing/synctest"
 	"time"
 )
 
