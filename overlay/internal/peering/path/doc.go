@@ -24,6 +24,7 @@
 //	sweep              probes to all unreachable peers, after one peer has returned from an outage
 //	fallback           an address that uses a second port, TLS or a relay
 //	busy, idle         a packet was, or was not, sent to the peer recently (Prober.Used)
+//	unused             the peer is idle, and neither a failover nor a relayed path depends on it
 //	active             hosts exchange traffic with the peer, and not only keepalives (Prober.Active)
 //	burst              the quick probes that follow a missing reply, and decide whether an address is dead
 //	plain probe        a probe that validates an address or shows that it is alive; MTU probes are plain probes too
@@ -76,17 +77,18 @@
 //	  if watched             W × 10 ms, from 250 to 500 ms; at least N × 2.5 ms     peer.watchedInterval
 //	  if idle                (N - 32) × 1.25 s, at least the path interval          peer.idleInterval
 //	  if idle and metered    N × 10 s, at least 1 min                               peer.meteredInterval
-//	  to the reflector       1 s; 5 or 25 s in some idle cases                      peer.intervalAsReflector
+//	  to the reflector       1 s; up to 5 s if all is idle, 25 s if metered         peer.intervalAsReflector
 //	probe of a backup        3 path intervals, at most 25 s; longer if idle         peer.interval
 //	probe of a dead address  a quarter of the outage, from 5 s to N × 300 ms        address.deadInterval
+//	  if unused              5 s, and at random up to N × 600 ms more               peer.interval
 //	  after a hint           1 s, for 3 s                                           peer.probeRepeatedly
 //	NAT keepalive            25 s after the last probe or keepalive                 address.keepaliveDue
 //	reply timeout            2 RTT, from 1 to 5 s                                   address.replyTimeout
 //	  if watched             RTT + 3 deviations, at least 150 ms                    address.replyTimeout
 //	gap within a burst       200 ms; 30 ms if watched                               address.burstInterval
-//	challenge lifetime       5 s                                                    Prober.Reply
+//	challenge lifetime       20 s                                                   Prober.Reply
 //	busy                     50 s after a reported packet                           peer.busy
-//	active                   15 s after reported traffic                            peer.isActive
+//	active                   15 s after repeated or heavy traffic                   peer.isActive
 //	hold-down of a peer      5 s, doubling up to 20 s                               watch.recordFailure
 //	hold-down of a defect    30 s, doubling up to 1 h                               address.setDefect
 //	  if blocked             starts at 15 s after a failed test, else at 2 min      address.block
@@ -106,9 +108,9 @@
 // # Fair schedule
 //
 // While a peer is unreachable, the retry interval overrides every longer timer of the table above: each address of the
-// peer is probed, and relays are searched, at least once in that interval (peer.limitPauses). Two kinds of peer keep
-// the longer timers. An idle peer in a large mesh keeps them until a packet is sent to the peer. A peer that has never
-// answered keeps them for its addresses, and its relays are searched once a minute.
+// peer is probed, and relays are searched, at least once in that interval (peer.limitPauses). The interval of an unused
+// peer is at least that of an idle path, until a packet is sent to the peer. A peer that has never
+// answered keeps the longer timers for its addresses, and its relays are searched once a minute.
 //
 // No other check can use up the tokens of these probes:
 //
