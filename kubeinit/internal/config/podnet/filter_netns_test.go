@@ -29,6 +29,7 @@ ip link set lan1 up
 ip address add 203.0.113.2/24 dev lan1
 ip address add 2001:db8::2/64 dev lan1 nodad
 ip route add default via 203.0.113.1
+until ping -c 1 -W 1 2001:db8::1 >/dev/null 2>&1; do ((SECONDS < 120)); sleep 0.1; done # IPv6 starts only after the carrier is reported
 for to; do (LC_ALL=C timeout 5 bash -c ": </dev/tcp/$to" 2>&1 | grep -q refused && echo "$to") & done
 wait' $$ `
 
