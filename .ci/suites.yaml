@@ -649,7 +649,7 @@ suites:
     help: idle traffic and failure detection time of 400 simulated gateways; five minutes
     about: overlay/overlaytest lab/demo/whole-planet
     run: |
-      go test -tags crowd -count=1 -v -run SmallestLargePlanet ./lab/demo/whole-planet
+      go test -tags crowd -count=1 -v -run SmallPlanet ./lab/demo/whole-planet
       go test -tags crowd -count=1 -v -timeout 60m -run LargeMeshIsQuiet ./overlay/overlaytest
       go test -tags crowd -count=1 -v -run LargeMeshIsQuiet ./overlay/overlaytest -gateways 100 -hidden 25
     shard: 2

@@ -23,6 +23,9 @@ const allGateways, allSites = 1353, 717
 // idleGoal is what a gateway of the whole planet may send while nothing happens, in bytes a second.
 const idleGoal = 1000
 
+// smallRouter is the capacity of every gateway: a quarter of a core, and an uplink of 10 Mbit/s.
+var smallRouter = overlaytest.Capacity{Rate: 10e6 / 8, Buffer: 250 * time.Millisecond, CPU: 0.25}
+
 // figures are the results of one run of the scenario.
 type figures struct {
 	Gateways, Sites            int
@@ -86,6 +89,7 @@ func newWorld(t *testing.T, gateways, sites int) (*overlaytest.World, [][]int) {
 	}
 	parts := make(map[string][]int)
 	for _, g := range w.Gateways() {
+		g.Host().SetCapacity(smallRouter)
 		parts[continent[g.Site]] = append(parts[continent[g.Site]], g.Index)
 	}
 	return w, slices.Collect(maps.Values(parts))
@@ -151,7 +155,7 @@ func start(t *testing.T, g *overlaytest.Gateway) {
 	}
 }
 
-func TestSmallestLargePlanetMeetsItsGoals(t *testing.T) {
+func TestSmallPlanetMeetsItsGoals(t *testing.T) {
 	testwait.Long(t)
 	var f figures
 	synctest.Test(t, func(t *testing.T) { runScenario(t, 70, func(now figures) { f = now }) })
