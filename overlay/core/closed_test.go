@@ -349,6 +349,25 @@ func TestNoOrganisationIsInvitedBeforeTheDocumentIsSigned(t *testing.T) {
 	})
 }
 
+func TestStoppedIssuerInvitesNoOrganisationBeforeTheDocumentIsSigned(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		w := upgradedWorld(t)
+		defer w.stop()
+		request := core.TicketRequest{Site: "later", SitePrefix: "later-", Prefixes: mustPrefixes(t, "10.40.0.0/16")}
+		seeds := []netip.AddrPort{endpoint(0)}
+		if _, err := core.NewTicket(w.stores[0], request, seeds); !errors.Is(err, core.ErrTicketRequest) {
+			t.Fatalf("a ticket without a document: got %v, want a refusal", err)
+		}
+		w.start(0)
+		time.Sleep(2 * time.Minute) // virtual
+		w.lose(0)
+		if _, err := core.NewTicket(w.stores[0], request, seeds); err != nil {
+			t.Errorf("a ticket with the document: %v", err)
+		}
+	})
+}
+
 func TestOrganisationThatIsInvitedAtTheUpgradeGetsNothing(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

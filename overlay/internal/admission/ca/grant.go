@@ -9,6 +9,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/meshdb"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 	"github.com/planetmesh/planetmesh/overlay/meshtypes"
@@ -22,7 +23,7 @@ var errNotRunning = errors.New("this gateway does not run; the member is told wh
 // WidenOffline is Issuer.Widen for the store of a gateway that is not running. If that gateway is the member, it
 // also gets its new certificate.
 func WidenOffline(store meshtypes.Store, req meshtypes.WidenRequest) (meshtypes.Widened, error) {
-	return offline(store, func(self *state.Identity, i *Issuer) (meshtypes.Widened, error) {
+	return offline(store, func(self *state.Identity, _ *meshdb.DB, i *Issuer) (meshtypes.Widened, error) {
 		now := self.Now()
 		out, identity, err := i.Widen(req, now)
 		if err != nil {

@@ -108,7 +108,7 @@ func Load(cfg Config) (*Issuer, error) {
 }
 
 // offline locks the store of a gateway that is not running and calls f with its issuer.
-func offline[T any](store meshtypes.Store, f func(*state.Identity, *Issuer) (T, error)) (none T, err error) {
+func offline[T any](store meshtypes.Store, f func(*state.Identity, *meshdb.DB, *Issuer) (T, error)) (none T, err error) {
 	unlock, err := store.Lock()
 	if err != nil {
 		return none, err
@@ -132,7 +132,7 @@ func offline[T any](store meshtypes.Store, f func(*state.Identity, *Issuer) (T, 
 	if i == nil {
 		return none, ErrNotIssuer
 	}
-	return f(self, i)
+	return f(self, db, i)
 }
 
 // WithLedgerOf returns an issuer with the key of i that shares the ledger of the gateway's previous issuing key.

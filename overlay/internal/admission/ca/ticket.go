@@ -16,6 +16,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/meshdb"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 	"github.com/planetmesh/planetmesh/overlay/meshtypes"
@@ -39,7 +40,12 @@ type Ticket struct {
 
 // NewTicketOffline is Issuer.NewTicket for the store of a gateway that is not running.
 func NewTicketOffline(store meshtypes.Store, req meshtypes.TicketRequest, seeds []netip.AddrPort, seedNames ...string) (Ticket, error) {
-	return offline(store, func(self *state.Identity, i *Issuer) (Ticket, error) {
+	return offline(store, func(self *state.Identity, db *meshdb.DB, i *Issuer) (Ticket, error) {
+		// Without a document, a new organisation could connect, and the first document would keep that access.
+		if b := db.Policies.Current().Boundary; req.SitePrefix != "" && (b == nil || b.Imports == nil) {
+			return Ticket{}, fmt.Errorf("%w: this organisation is open to all others until it has a document; "+
+				"start the gateway, which signs the document", ErrTicketRequest)
+		}
 		return i.NewTicket(req, self, seeds, self.Now(), seedNames...)
 	})
 }
