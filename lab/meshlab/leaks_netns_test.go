@@ -122,6 +122,55 @@ func TestRoutingAloneHoldsAgainstALongerRouteOnTheUplink(t *testing.T) {
 	mustRoute(t, lab, "lima", "192.168.1.5", "wan0", "after meshd cleanup")
 }
 
+// A DHCP server chooses the subnet of the uplink. The provider answers for 192.168.1.5, which is a host of the other site.
+func TestUplinkSubnetTakesNoForwardedPacketsOfAnotherSite(t *testing.T) {
+	t.Parallel()
+	for name, bits := range map[string]string{"within": "25", "equal": "24", "around": "23"} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			lab := newExitLab(t)
+			sh := func(host, script string) { mustRun(t, lab, host, "sh", "-ec", script) }
+			const remote, router, listed = "192.168.1.5", "192.168.1.100", "192.168.1.77"
+			sh("isp", "for a in "+remote+" "+router+" "+listed+"; do ip address add $a/"+bits+" dev wan0; done")
+			sh("isp", `nft 'table ip clear { chain c { type filter hook prerouting priority raw;
+				ip daddr `+remote+` ip length 528 counter; }; }'`)
+			sh("lima", "ip address add 192.168.1.99/"+bits+" dev wan0; ip route replace default via "+router)
+			mustEnrol(t, lab, "lima", "lima", "192.168.2.0/24", "unencrypted: ["+listed+"/32]")
+			mustPrint(t, lab, "lima", "1 of 1 other gateways up", meshd+" health")
+			mustPrint(t, lab, "lima", "192.168.1.0/24", "cat "+lab.StateDir("lima")+"/hostnet.protection")
+			mustDrop := func(when string) {
+				t.Helper()
+				sh("pc", "ping -c1 -W1 -s500 "+remote+" || true")
+				if counted := mustRun(t, lab, "isp", "nft", "list", "table", "ip", "clear"); !strings.Contains(counted, "packets 0 ") {
+					t.Fatalf("%s, the provider gets packets for the other site:\n%s", when, counted)
+				}
+			}
+			mustHold := func(when string) {
+				t.Helper()
+				mustDrop(when)
+				sh("pc", "ping -c1 -W5 "+router+"; ping -c1 -W5 "+listed)
+				sh("lima", "ping -c1 -W5 "+remote)
+				sh("isp", "ping -c1 -W5 -I "+remote+" 192.168.1.99")
+			}
+			mustHold("while meshd runs")
+			if err := lab.Stop(testwait.Context(t), "lima"); err != nil {
+				t.Fatal(err)
+			}
+			mustHold("after a stop")
+			sh("lima", `nft delete table inet planetmesh-pm0; ip link set wan0 group default
+				for f in -4 -6; do ip $f route flush table all proto 109; ip $f rule flush protocol 109; done`)
+			mustRun(t, lab, "lima", meshd, "killswitch", "--state", lab.StateDir("lima"))
+			mustHold("at boot")
+			sh("lima", "ip route delete default; ip -6 route delete default")
+			if err := lab.Run(testwait.Context(t), "lima"); err != nil {
+				t.Fatal(err)
+			}
+			mustPrint(t, lab, "lima", "1 of 1 other gateways up", meshd+" health")
+			mustDrop("with a lease that has no default route")
+		})
+	}
+}
+
 func TestCleanupNeedsNoState(t *testing.T) {
 	t.Parallel()
 	for name, removal := range map[string]string{"no directory": `rm -r "$0"`, "an empty directory": `rm -r "$0"/*`} {

@@ -155,6 +155,20 @@ func TestUpgradeProtectsTheFirstBoot(t *testing.T) {
 	mustPrint(t, lab, "lima", "counter packets 1 ", "nft list chain inet planetmesh-pm0 leak")
 }
 
+func TestUpgradeNamesAnUplinkSubnetOfAnotherSite(t *testing.T) {
+	lab := newLab(t, lanTopology(
+		lanSite{host: "nas", lan: "192.168.1", gateways: []string{"zurich"}},
+		lanSite{host: "pc", lan: "192.168.2", gateways: []string{"lima"}}))
+	lab.Use(previousRelease(t))
+	mustRun(t, lab, "lima", "sh", "-ec", `ip route add default via 203.0.113.1
+		ip address add 192.168.1.200/25 dev wan0; ip address add 10.7.0.2/24 dev wan0`)
+	mustEnrol(t, lab, "zurich", "zurich", "192.168.1.0/24 10.7.0.0/24", "portMapping: off")
+	mustEnrol(t, lab, "lima", "lima", "192.168.2.0/24", "portMapping: off")
+	const line = "unencrypted: [10.7.0.0/24, 192.168.1.128/25]"
+	mustPrint(t, lab, "lima", line, meshd+" check "+mustWrite(t, lab, "lima", "next.yaml", "portMapping: off"))
+	mustRun(t, lab, "lima", meshd, "check", mustWrite(t, lab, "lima", "next.yaml", line))
+}
+
 func newUpgradeLab(t *testing.T, program string) *meshlab.Lab {
 	topology := lanTopology(
 		lanSite{host: "nas", lan: "192.168.1", gateways: []string{"zurich"}},

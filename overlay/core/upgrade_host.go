@@ -83,5 +83,10 @@ func lastRelease(s Status, attached []string) router.LastRelease {
 	for _, u := range s.Unreachable {
 		g.Remote = append(g.Remote, u.Prefix)
 	}
+	for _, r := range s.Refused {
+		if !r.Filtered {
+			g.Refused = append(g.Refused, r.Prefix)
+		}
+	}
 	return g
 }

@@ -23,6 +23,9 @@ type Egress struct {
 	// OnUplink are the parts of Mesh and Own that are connected to an uplink, or behind a router of the site there.
 	// Packets for these destinations may leave through that uplink.
 	OnUplink []Subnet `json:"on_uplink"`
+	// Shared are the parts of Mesh that belong to another site, and are connected to an uplink too. A DHCP server chooses
+	// such a subnet, so only the packets of this host may leave for it through that uplink.
+	Shared []Subnet `json:"shared,omitempty"`
 	// Routed are the private networks that are connected to one of Uplinks, or behind a router of the site there.
 	// DNAT may send a packet out of a tunnel to no other private address on Uplinks, except on those of IntoSite.
 	Routed []Subnet `json:"routed"`

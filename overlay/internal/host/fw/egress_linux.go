@@ -37,7 +37,7 @@ const (
 //     It skips the uplinks behind which hosts of the site may be (Egress.IntoSite).
 //   - "egress-dnat" drops the requests from a tunnel that DNAT has sent to a private address, unless that address is
 //     in Egress.Routed.
-//   - "egress-named" accepts two exceptions: the destinations of Egress.OnUplink,
+//   - "egress-named" accepts three exceptions: the destinations of Egress.OnUplink, this host's packets for Egress.Shared,
 //     and replies from an address of an uplink (Egress.Addresses). leakChain drops the rest.
 func egressChains(link string, d Desired, priority nftables.ChainPriority) []chainRules {
 	e := d.Egress
@@ -95,6 +95,9 @@ func egressChains(link string, d Desired, priority nftables.ChainPriority) []cha
 	var exceptions [][]expr.Any
 	for _, s := range e.OnUplink {
 		exceptions = append(exceptions, slices.Concat(matchOutput(s.Link), matchAddress(s.Prefix, destination), accept()))
+	}
+	for _, s := range e.Shared {
+		exceptions = append(exceptions, slices.Concat(matchOutput(s.Link), matchAddress(s.Prefix, destination), matchLocal(true), accept()))
 	}
 	if !d.missing.has(featureConntrack) {
 		for _, p := range e.Addresses {

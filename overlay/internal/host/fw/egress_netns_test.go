@@ -25,6 +25,7 @@ func TestPacketsOfTheMeshStayOffTheUplink(t *testing.T) {
 		"for another site":                 {egress: Egress{Mesh: far}},
 		"for another prefix":               {Egress{Mesh: []netip.Prefix{p("192.168.30.0/24"), p("2001:db8::/32")}}, true, true, true},
 		"a route names the prefix":         {Egress{Mesh: far, OnUplink: []Subnet{{"pm0", far[0]}, {"pm0", far[1]}}}, true, true, true},
+		"a subnet of the uplink":           {egress: Egress{Mesh: far, Shared: []Subnet{{"pm0", far[0]}}}, own: true, answered: true},
 		"on another uplink":                {egress: Egress{Mesh: far, OnUplink: []Subnet{{"wan1", far[0]}, {"wan1", far[1]}}}},
 		"decrypted, for this site":         {egress: Egress{Own: far}, own: true, answered: true},
 		"beside the router":                {Egress{Own: far, IntoSite: []string{"pm0"}}, true, true, true},

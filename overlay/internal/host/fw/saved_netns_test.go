@@ -40,7 +40,7 @@ func withAllFeatures(t *testing.T) Desired {
 		KillSwitch:  KillSwitch{Senders: []hostnet.Sender{{From: lans[0]}}, Mesh: remote, Uplinks: uplinks},
 		Egress: Egress{
 			Uplinks: uplinks, Inner: []string{"cal*"}, Bridges: []string{"br0"}, Mesh: remote, Own: lans, Ports: []uint16{17946},
-			Addresses: []netip.Prefix{p("192.0.2.1/32")},
+			Addresses: []netip.Prefix{p("192.0.2.1/32")}, Shared: []Subnet{{"wan0", remote[0]}},
 		},
 		Ports:        Ports{Outer: 17946, Inner: 40000},
 		Expiries:     []Expiry{{At: time.Now().Add(time.Hour), Prefixes: remote}},

@@ -59,12 +59,35 @@ func (f Facts) winningRoute(p netip.Prefix, selects func(HostRoute) bool) (HostR
 	return HostRoute{}, false
 }
 
-// NeedsGuard reports whether p should get the unreachable route of a Guard. That is so if two conditions hold:
+// NeedsGuard reports whether the packets for p, a prefix of another site, must be kept off the uplinks.
+// Within the subnet of an uplink only the firewall can do that, because the host itself needs its route there.
+func (f Facts) NeedsGuard(p netip.Prefix) bool {
+	return f.NeedsGuardRoute(p) || f.InUplinkSubnet(p) && !cidr.CoveredBy(p, f.Unencrypted)
+}
+
+// InUplinkSubnet reports whether p equals or lies within a connected network of an uplink that is no VPN.
+func (f Facts) InUplinkSubnet(p netip.Prefix) bool {
+	for r := range f.Routes.Covering(p) {
+		i, _ := f.Interface(r.Interface)
+		if f.IsSubnet(r) && (i.WasUplink || slices.Contains(Links(f.AllUplinks()), r.Interface)) {
+			return true
+		}
+	}
+	return false
+}
+
+// IsSubnet is IsConnected without the networks of a VPN and of the overlay, whose packets are encrypted.
+func (f Facts) IsSubnet(r HostRoute) bool {
+	i, _ := f.Interface(r.Interface)
+	return r.Prefix.Bits() > 0 && !i.VPN && !i.Ours && f.IsConnected(r)
+}
+
+// NeedsGuardRoute reports whether p should get the unreachable route of a Guard. That is so if two conditions hold:
 //   - Without a route of its own, p would follow a default route, and not a summary route of the host.
 //   - The guard route would cut this host off from neither a connected network nor a router.
 //
 // A route on an uplink counts as a default route here, unless Unencrypted covers p.
-func (f Facts) NeedsGuard(p netip.Prefix) bool {
+func (f Facts) NeedsGuardRoute(p netip.Prefix) bool {
 	isListed := cidr.CoveredBy(p, f.Unencrypted)
 	for r := range f.Routes.Covering(p) {
 		isSummary := r.Prefix.Bits() < p.Bits() && r.Prefix.Bits() >= minSpecificBits

@@ -48,6 +48,8 @@ type Interface struct {
 	Reach Reach
 	// VPN marks a TUN, WireGuard or IPsec interface. Unlike GRE or 6in4, it is taken to encrypt its packets.
 	VPN bool
+	// WasUplink marks an interface that an UplinkGuard counts as an uplink, even if it has no default route now.
+	WasUplink bool
 	// Virtual says whether the interface leads to containers or virtual machines.
 	Virtual Virtual
 	// Loopback and Ours mark the loopback and the overlay interface.

@@ -102,6 +102,7 @@ func (h *Host) readInterfaces(f *Facts) (map[int]string, error) {
 		i.Reach = reaches[n]
 		i.Virtual = virtuals[n]
 		i.VPN = isVPN(l)
+		i.WasUplink = l.Attrs().Group == uplinkGroup
 		i.Bridge = l.Type() == "bridge"
 		i.Lower = l.Attrs().MasterIndex != 0 || parents[i.Index]
 		f.Interfaces = append(f.Interfaces, i)

@@ -54,7 +54,10 @@ func TestKernelsOrderDecidesBetweenAForeignRouteAndOurs(t *testing.T) {
 		f.Routes = f.Routes.With(HostRoute{Prefix: netip.MustParsePrefix(tt.prefix), Interface: "wan0", Protocol: tt.protocol, Metric: tt.metric})
 		_, collides := f.Collision(p)
 		_, preferred := f.Preferred(p)
-		if guarded := f.NeedsGuard(p); collides != tt.collides || preferred != tt.preferred || guarded != tt.guarded {
+		if !f.NeedsGuard(p) {
+			t.Errorf("%s: a route on the uplink ends the protection", tt.name)
+		}
+		if guarded := f.NeedsGuardRoute(p); collides != tt.collides || preferred != tt.preferred || guarded != tt.guarded {
 			t.Errorf("%s: collides %v, preferred %v, guarded %v", tt.name, collides, preferred, guarded)
 		}
 	}

@@ -20,7 +20,7 @@ import (
 func (h *kernel) Prepare(want State) error {
 	if h.applied.Load() != nil {
 		want = h.withInherited(want)
-		h.addUnreachable(want.Held())
+		h.addUnreachable(want.heldByRoute(h.Facts()))
 		h.fw.applyKeepingAttached(h.firewallRules(want, h.Facts()))
 	}
 	return h.fw.unenforced()

@@ -350,8 +350,8 @@ func linkUpCommand(link string) string {
 // maxOverrides bounds the findings about static routes, of which a router may have thousands.
 const maxOverrides = 8
 
-// uplinkSubnets finds the subnets of an uplink that lie within a prefix of another site. The egress rules let their packets
-// leave unencrypted, because the LAN may need the provider's router there, but a DHCP server chooses such a subnet.
+// uplinkSubnets finds the subnets of an uplink that lie within a prefix of another site. The egress rules drop the packets
+// that this host forwards there, so the LAN reaches neither that part of the site nor the uplink's other hosts.
 func (c hostChecks) uplinkSubnets(granted []netip.Prefix) (found []finding.Finding) {
 	for _, name := range hostnet.Links(c.facts.AllUplinks()) {
 		link, _ := c.facts.Interface(name)
@@ -364,7 +364,7 @@ func (c hostChecks) uplinkSubnets(granted []netip.Prefix) (found []finding.Findi
 			}
 			found = append(found, finding.Finding{
 				Cause: fmt.Sprintf("the subnet %v of the uplink %s lies within %v of another site, "+
-					"so packets for that part leave unencrypted", subnet, name, route),
+					"so meshd drops the packets that this host forwards to that part", subnet, name, route),
 				Fix: "renumber the uplink's network; if the other site does not use that part, list it under unencrypted in meshd.yaml",
 			})
 		}

@@ -16,7 +16,8 @@ import (
 // There are five exceptions:
 //
 //   - The operator has listed the destination (Config.Unencrypted). No route says that, because DHCP can install any route.
-//   - The destination is a connected network of the uplink (fw.Egress.OnUplink and Routed).
+//   - The destination is a connected network of the uplink (fw.Egress.OnUplink and Routed). If another site has those
+//     addresses, forwarded packets may go only to the uplink's router (Shared).
 //   - The uplink is a VPN, and has a route for the destination besides its default route (OnUplink and Routed too).
 //   - The destination is in this site, and the router has a granted address, as beside the site's router (IntoSite).
 //   - The packet is a reply from an address of the uplink that is not in the mesh (Addresses).
@@ -43,8 +44,7 @@ func (h *kernel) egressRules(want State, onHost hostnet.Facts, inSite siteRoutes
 func withExceptions(e fw.Egress, facts hostnet.Facts, granted, attached []netip.Prefix) fw.Egress {
 	e.IntoSite = uplinksIntoSite(facts, granted)
 	e.Inner, e.Bridges = innerLinks(facts, e)
-	e.OnUplink = permittedOnUplinks(facts, e, granted, attached)
-	slices.SortFunc(e.OnUplink, func(a, b fw.Subnet) int { return cmp.Or(a.Prefix.Compare(b.Prefix), cmp.Compare(a.Link, b.Link)) })
+	e.OnUplink, e.Shared = permittedOnUplinks(facts, e, granted, attached)
 	e.Routed = routedPrivate(facts, e, granted)
 	for _, address := range hostAddresses(facts) {
 		if slices.Contains(e.Uplinks, address.Link) && !cidr.CoveredBy(address.Prefix, e.Own) {
@@ -129,18 +129,29 @@ const patternLength = 3
 
 // permittedOnUplinks returns fw.Egress.OnUplink: the parts of the mesh's prefixes that may leave through an uplink, because they are
 // connected there, or belong to this site and are behind its router. attached are the parts of e.Mesh in this site.
+// The connected networks outside this site are the second result, fw.Egress.Shared. Only their routers are permitted, so that
+// a grant of another site cannot cut the LAN off from its provider's router.
 //
 // A route for the prefix or for a part of it always counts. A route for a larger prefix (a summary) counts only for a prefix
-// of this site. For a prefix of another site, the route into the overlay is more specific than the summary.
-func permittedOnUplinks(facts hostnet.Facts, e fw.Egress, granted, attached []netip.Prefix) (permitted []fw.Subnet) {
+// of this site, or if it is connected. Otherwise, the route into the overlay is more specific than the summary.
+func permittedOnUplinks(facts hostnet.Facts, e fw.Egress, granted, attached []netip.Prefix) (permitted, shared []fw.Subnet) {
 	add := func(r hostnet.HostRoute, p netip.Prefix) {
 		s := fw.Subnet{Link: r.Interface, Prefix: p}
 		routers := granted
 		if !cidr.CoveredBy(p, slices.Concat(e.Own, attached)) { // the site's router would pass the packets on to its provider
 			routers = nil
 		}
-		if staysInSite(facts, r, e.Uplinks, routers) && !slices.Contains(permitted, s) {
+		switch {
+		case !staysInSite(facts, r, e.Uplinks, routers):
+		case !facts.IsSubnet(r) || slices.Contains(facts.LAN, r) || cidr.CoveredBy(p, slices.Concat(e.Own, attached, granted)):
 			permitted = append(permitted, s)
+		default:
+			shared = append(shared, s)
+			for _, uplink := range facts.AllUplinks() {
+				if uplink.Interface == r.Interface && p.Contains(uplink.NextHop) {
+					permitted = append(permitted, fw.Subnet{Link: r.Interface, Prefix: cidr.Host(uplink.NextHop)})
+				}
+			}
 		}
 	}
 	for _, p := range slices.Concat(e.Mesh, e.Own) {
@@ -153,7 +164,20 @@ func permittedOnUplinks(facts hostnet.Facts, e fw.Egress, granted, attached []ne
 			add(r, p)
 		}
 	}
-	return permitted
+	for _, p := range e.Mesh {
+		for r := range facts.Routes.Covering(p) {
+			if facts.IsSubnet(r) {
+				add(r, p)
+			}
+		}
+	}
+	return sortedSubnets(permitted), sortedSubnets(shared)
+}
+
+// sortedSubnets sorts the subnets in place, and removes duplicates.
+func sortedSubnets(subnets []fw.Subnet) []fw.Subnet {
+	slices.SortFunc(subnets, func(a, b fw.Subnet) int { return cmp.Or(a.Prefix.Compare(b.Prefix), cmp.Compare(a.Link, b.Link)) })
+	return slices.Compact(subnets)
 }
 
 // routedPrivate returns fw.Egress.Routed: the private networks that are connected to an uplink, or behind a router of

@@ -165,8 +165,6 @@ func TestRouteOnAnUplinkPermitsOnlyItsOwnNetworkAndTheSite(t *testing.T) {
 		"a prefix of this site by DHCP":       {"10.2.0.0/25", "192.168.0.1", dhcp, false},
 		"a summary for this site by DHCP":     {"10.0.0.0/8", "192.168.0.1", dhcp, false},
 		"a route of a router advertisement":   {"fd03:0:0:1::/64", "fe80::1", ra, false},
-		"the subnet of a DHCP lease":          {"10.3.9.0/24", "", dhcp, true},
-		"the on-link prefix of DHCPv6":        {"fd03:0:0:9::/64", "", ra, true},
 		"the host route to a default router":  {"10.3.8.1/32", "", dhcp, true},
 	} {
 		via, _ := netip.ParseAddr(tt.via)
@@ -177,13 +175,43 @@ func TestRouteOnAnUplinkPermitsOnlyItsOwnNetworkAndTheSite(t *testing.T) {
 			Routes:     hostnet.NewRouteTable(byDefault, route),
 		}
 		e := fw.Egress{Uplinks: []string{"wan0"}, Mesh: prefixes("10.3.0.0/16", "fd03::/48"), Own: prefixes("10.2.0.0/16")}
-		if got := permittedOnUplinks(facts, e, e.Own, nil); (len(got) > 0) != tt.named {
+		if got, _ := permittedOnUplinks(facts, e, e.Own, nil); (len(got) > 0) != tt.named {
 			t.Errorf("%s: the named routes are %v", name, got)
 		}
 		last := LastRelease{Remote: e.Mesh, Announced: e.Own, Granted: e.Own}
 		stops := !tt.named && (tt.protocol == static || tt.protocol == bgp)
 		if got := last.Unencrypted(facts); slices.Equal(got, prefixes(tt.prefix)) != stops || !stops && len(got) > 0 {
 			t.Errorf("%s: an upgrade needs the entries %v", name, got)
+		}
+	}
+}
+
+func TestUplinkSubnetOfAnotherSitePermitsOnlyItsRouter(t *testing.T) {
+	const router, subnet = "[{wan0 10.3.9.1/32}]", "[{wan0 10.3.9.0/24}]"
+	for name, tt := range map[string]struct {
+		remote, refused, granted  []netip.Prefix
+		isVPN                     bool
+		permitted, shared, needed string
+	}{
+		"within":  {remote: prefixes("10.3.0.0/16"), permitted: router, shared: subnet, needed: "[10.3.9.0/24]"},
+		"equal":   {refused: prefixes("10.3.9.0/24"), permitted: router, shared: subnet, needed: "[10.3.9.0/24]"},
+		"around":  {refused: prefixes("10.3.9.128/25"), permitted: "[]", shared: "[{wan0 10.3.9.128/25}]", needed: "[10.3.9.128/25]"},
+		"DHCPv6":  {remote: prefixes("fd03::/48"), permitted: "[]", shared: "[{wan0 fd03:0:0:9::/64}]", needed: "[fd03:0:0:9::/64]"},
+		"granted": {remote: prefixes("10.0.0.0/8"), granted: prefixes("10.3.0.0/16"), permitted: subnet, shared: "[]", needed: "[]"},
+		"a VPN":   {remote: prefixes("10.3.0.0/16"), isVPN: true, permitted: subnet, shared: "[]", needed: "[]"},
+	} {
+		uplink := card("wan0", "10.3.9.2/24", "fd03:0:0:9::2/128")
+		uplink.VPN = tt.isVPN
+		facts := hostnet.Facts{Interfaces: []hostnet.Interface{uplink}, Routes: hostnet.NewRouteTable(
+			hostnet.HostRoute{Prefix: everywhere[0], Interface: "wan0", NextHop: netip.MustParseAddr("10.3.9.1")},
+			hostnet.HostRoute{Prefix: netip.MustParsePrefix("10.3.9.0/24"), Interface: "wan0"},
+			hostnet.HostRoute{Prefix: netip.MustParsePrefix("fd03:0:0:9::/64"), Interface: "wan0"},
+		)}
+		e := fw.Egress{Uplinks: []string{"wan0"}, Mesh: slices.Concat(tt.remote, tt.refused)}
+		permitted, shared := permittedOnUplinks(facts, e, tt.granted, nil)
+		needed := LastRelease{Remote: tt.remote, Refused: tt.refused, Granted: tt.granted}.Unencrypted(facts)
+		if fmt.Sprint(permitted) != tt.permitted || fmt.Sprint(shared) != tt.shared || fmt.Sprint(needed) != tt.needed {
+			t.Errorf("%s: %v is permitted, %v is shared, and an upgrade needs %v", name, permitted, shared, needed)
 		}
 	}
 }
@@ -196,7 +224,7 @@ func TestVPNWithADefaultRouteKeepsOnlyItsOtherRoutes(t *testing.T) {
 			Interfaces: []hostnet.Interface{{Name: "vtun1", Reach: hostnet.ReachTunnel, VPN: isVPN}},
 			Routes:     hostnet.NewRouteTable(hostnet.HostRoute{Prefix: everywhere[0], Interface: "vtun1"}, far),
 		}
-		if got := permittedOnUplinks(facts, e, e.Own, nil); !slices.Equal(got, want) {
+		if got, _ := permittedOnUplinks(facts, e, e.Own, nil); !slices.Equal(got, want) {
 			t.Errorf("VPN %v: %v may leave, want %v", isVPN, got, want)
 		}
 	}

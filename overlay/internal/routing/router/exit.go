@@ -145,7 +145,7 @@ func (h *kernel) exitRouting(want State, onHost hostnet.Facts) (e hostnet.Exit) 
 	}
 	// The prefixes of other sites keep following the main table. That is safe, because the main table has an unreachable route
 	// behind the route into the overlay. A /0 gives no such protection, and a private prefix needs no exception.
-	held := slices.DeleteFunc(want.Held(), func(p netip.Prefix) bool { return p.Bits() == 0 || p.Addr().IsPrivate() })
+	held := slices.DeleteFunc(want.heldByRoute(onHost), func(p netip.Prefix) bool { return p.Bits() == 0 || p.Addr().IsPrivate() })
 	// The table of the exit node covers the global addresses, except the local and held prefixes among them. Each global
 	// prefix is unreachable there, and gets a route into the overlay while the exit node serves that prefix.
 	e.Unreachable = site.Global

@@ -41,7 +41,7 @@ func (h *kernel) killSwitch(want State, onHost hostnet.Facts) fw.KillSwitch {
 	if len(s.Senders) == 0 {
 		return s
 	}
-	s.Mesh = withoutHostRoutes(want.Held(), want.Overlay, onHost)
+	s.Mesh = withoutHostRoutes(want.heldByRoute(onHost), want.Overlay, onHost)
 	s.Uplinks = hostnet.Links(onHost.Uplinks())
 	if len(s.Uplinks) == 0 { // the default route is missing at boot, and while its link is configured again
 		stored, _ := readKillSwitch(h.cfg.Dir) // the start has reported a damaged file

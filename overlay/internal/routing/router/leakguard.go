@@ -62,6 +62,12 @@ func (h *kernel) withInherited(want State) State {
 	return want
 }
 
+// heldByRoute returns the held prefixes that get an unreachable route. Within the subnet of an uplink, such a route would
+// cut this host off from its neighbours, so only fw.Egress protects those prefixes. The overlay's block always has its route.
+func (s State) heldByRoute(facts hostnet.Facts) []netip.Prefix {
+	return slices.DeleteFunc(s.Held(), func(p netip.Prefix) bool { return !p.Contains(s.Overlay) && facts.InUplinkSubnet(p) })
+}
+
 // setUnreachable installs unreachable routes for the prefixes of other sites, for local ones whose LAN is lost,
 // and for attached prefixes. These routes apply only while a prefix has no other route.
 // setUnreachable first updates the link states of the LANs, and their warnings.
@@ -77,7 +83,7 @@ func (h *kernel) setUnreachable(facts hostnet.Facts, want State, attached []neti
 	for _, e := range h.cfg.Map.Within(want.Site.Self.Granted...) {
 		lost = append(lost, e.Mesh)
 	}
-	h.leaks.routes = routable(facts, slices.Concat(want.Held(), lost, attached))
+	h.leaks.routes = routable(facts, slices.Concat(want.heldByRoute(h.Facts()), lost, attached))
 	slices.SortFunc(h.leaks.routes, netip.Prefix.Compare)
 	return h.leaks.guard.Set(h.leaks.routes)
 }
@@ -100,7 +106,7 @@ func routable(facts hostnet.Facts, prefixes []netip.Prefix) []netip.Prefix {
 // uplinkGuard returns the policy routing that stands in for e.Mesh while the gateway does not run.
 func uplinkGuard(e fw.Egress) hostnet.UplinkGuard {
 	except := slices.Clone(e.Unencrypted)
-	for _, s := range e.OnUplink {
+	for _, s := range slices.Concat(e.OnUplink, e.Shared) { // this host needs its routes to e.Shared
 		except = append(except, s.Prefix)
 	}
 	return hostnet.UplinkGuard{Uplinks: e.Uplinks, Prefixes: e.Mesh, Except: cidr.Intersect(except, e.Mesh)}

@@ -102,7 +102,7 @@ func (p protection) validate() error {
 	e := p.Egress
 	links := slices.Concat([]string{p.Interface}, e.Uplinks, e.Inner, e.Bridges, e.IntoSite)
 	prefixes := slices.Concat(p.Unreachable, e.Mesh, e.Own, e.Unencrypted, e.Addresses)
-	for _, s := range slices.Concat(e.OnUplink, e.Routed) {
+	for _, s := range slices.Concat(e.OnUplink, e.Shared, e.Routed) {
 		links = append(links, s.Link)
 		prefixes = append(prefixes, s.Prefix)
 	}

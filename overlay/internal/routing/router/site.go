@@ -69,7 +69,7 @@ func routeSite(want State, onHost hostnet.Facts) (s siteRoutes) {
 	}
 	// All attached prefixes and their pools get an unreachable route, if they would otherwise follow a default route.
 	candidates := cidr.Sorted(append(attached, addressPools(lans, attached)...))
-	s.unreachable = slices.DeleteFunc(candidates, func(p netip.Prefix) bool { return !onHost.NeedsGuard(p) })
+	s.unreachable = slices.DeleteFunc(candidates, func(p netip.Prefix) bool { return !onHost.NeedsGuardRoute(p) })
 	return s
 }
 

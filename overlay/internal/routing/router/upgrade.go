@@ -15,7 +15,8 @@ import (
 // LastRelease describes a running gateway of release 0.6.0. That release takes most routes on an uplink for the operator's
 // consent to unencrypted packets.
 type LastRelease struct {
-	Remote []netip.Prefix // the prefixes of other sites
+	Remote  []netip.Prefix // the prefixes of other sites
+	Refused []netip.Prefix // further prefixes of other sites, which the gateway could not route
 	// Announced and Granted are the prefixes of this site, with their addresses on the host.
 	Announced, Granted []netip.Prefix
 	DNATTargets        []netip.Prefix // where the host's DNAT rules may send a packet from a tunnel
@@ -44,7 +45,7 @@ func (g LastRelease) StoreProtection(dir string, unencrypted []netip.Prefix) err
 		}
 		return cidr.CoveredBy(p, e.Own) && slices.ContainsFunc(facts.Interfaces, hasAddressIn)
 	}
-	e.Mesh = cidr.Normalize(slices.DeleteFunc(slices.Clone(unreachable), isLAN))
+	e.Mesh = cidr.Normalize(append(slices.DeleteFunc(slices.Clone(unreachable), isLAN), g.inUplinkSubnets(facts)...))
 	e = withExceptions(e, facts, g.Granted, cidr.Intersect(e.Mesh, e.Own))
 	return storeProtection(dir, protection{Interface: g.Interface, Unreachable: unreachable, Egress: e})
 }
@@ -54,8 +55,13 @@ func (g LastRelease) StoreProtection(dir string, unencrypted []netip.Prefix) err
 func (g LastRelease) Unencrypted(facts hostnet.Facts) (needed []netip.Prefix) {
 	uplinks := hostnet.Links(facts.AllUplinks())
 	intoSite := uplinksIntoSite(facts, g.Granted)
-	e := fw.Egress{Uplinks: uplinks, Mesh: g.Remote, Own: g.Announced}
-	permitted := permittedOnUplinks(facts, e, g.Granted, nil)
+	e := fw.Egress{Uplinks: uplinks, Mesh: slices.Concat(g.Remote, g.inUplinkSubnets(facts)), Own: g.Announced}
+	permitted, shared := permittedOnUplinks(facts, e, g.Granted, nil)
+	for _, s := range shared {
+		if !slices.Contains(permitted, s) { // the host route to a router needs no entry
+			needed = append(needed, s.Prefix)
+		}
+	}
 	routes := slices.Concat(facts.SpecificRoutes(everywhere[0]), facts.SpecificRoutes(everywhere[1]))
 	var routed []netip.Prefix // what follows neither a default route nor a route of the provider
 	// DNAT to a public address needs no entry.
@@ -92,6 +98,13 @@ func (g LastRelease) Unencrypted(facts hostnet.Facts) (needed []netip.Prefix) {
 		}
 	}
 	return cidr.Normalize(needed)
+}
+
+// inUplinkSubnets returns the refused prefixes that this release protects, although release 0.6.0 has no route for them.
+func (g LastRelease) inUplinkSubnets(facts hostnet.Facts) []netip.Prefix {
+	return slices.DeleteFunc(slices.Clone(g.Refused), func(p netip.Prefix) bool {
+		return !facts.InUplinkSubnet(p) || slices.ContainsFunc(g.Granted, p.Overlaps)
+	})
 }
 
 // following returns the parts of the targets for which r is the longest of the routes.
