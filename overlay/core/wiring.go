@@ -144,6 +144,7 @@ func (e events) PeerRemoved(id GatewayID) {
 	e.m.leaves.PeerRemoved(id)
 	e.m.psk.Forget(id)
 	e.m.names.Forget(id)
+	e.m.forgetAESFilter(id)
 	e.m.teardown.PeerRemoved(id)
 }
 
@@ -179,6 +180,7 @@ func (e events) PeerRestarted(id GatewayID, key trust.ExchangeKey) {
 	e.m.activity.Note()
 	e.m.psk.Forget(id)
 	e.m.health.Restarted(id)
+	e.m.forgetAESFilter(id)
 	if e.m.mayHaveSession(id) {
 		if err := e.m.device.Restart(key); err != nil && !errors.Is(err, wgdev.ErrNoPeer) {
 			e.m.report.Log.Debug("session of a restarted peer not renewed", "peer", id.Short(), "err", err)
@@ -238,6 +240,9 @@ func (e events) Probe(from via.Path, peer GatewayID, p link.Probe) bool {
 		return false
 	}
 	e.m.peers.KeyValidated(peer, p.WireGuard)
+	if e.m.port.AvoidsAES(peer) {
+		e.m.noteAESFilter(peer)
+	}
 	e.m.health.Replied(peer, p.Defect&health.NoTunnelFlag != 0)
 	return true
 }

@@ -1,6 +1,8 @@
 package overlaytest
 
 import (
+	"slices"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -81,6 +83,12 @@ func TestFilterThatDropsOnlyAESMakesThePairUseChaCha20(t *testing.T) {
 				w.await(18*time.Second, "ChaCha20", w.encrypts(1, 2, core.CipherChaCha20Poly1305))
 				time.Sleep(6 * time.Second) // virtual
 				w.allArrive(150)
+				for i, want := range []bool{false, bestCipher() == core.CipherAES256GCM, bestCipher() == core.CipherAES256GCM} {
+					namesFilter := func(f core.Finding) bool { return f.Note && strings.Contains(f.Cause, "a filter drops AES") }
+					if got := slices.ContainsFunc(w.Gateway(i).mesh.Status().Findings, namesFilter); got != want {
+						w.t.Errorf("gateway %d names the filter: %v, want %v", i, got, want)
+					}
+				}
 				w.holds(time.Second, "the direct path", w.uses(false, core.PathDirect))
 				w.holds(time.Second, "the best cipher with the other peer", w.encrypts(0, 1, bestCipher()))
 			})

@@ -33,7 +33,7 @@ func changedDefaults(s ctl.Status, p core.Policy, c *conf.Config) (steps []strin
 
 	hasOwnWireGuard := c.Device != core.DeviceNone && s.Self.Datapath != core.DatapathKernel && c.Datapath != core.DatapathWireGuardGo
 	add(hasOwnWireGuard && c.Cipher == core.CipherAuto, "gateways whose CPUs have AES instructions will use AES-256-GCM; "+
-		`set "cipher: chacha20-poly1305" if you need plain WireGuard, or if a firewall passes only its four message types`)
+		`set "cipher: chacha20-poly1305" if you need plain WireGuard, or if a firewall recognises it and drops unknown message types`)
 	add(s.Self.Cipher == "ssse3", `ChaCha20-Poly1305 will be slower on this CPU; if that limits the throughput, set "datapath: kernel"`)
 	add(!c.Relaying.Off && !s.Self.Leaf, `a gateway that others can reach will relay for its own organisation; "relay: off" prevents that`)
 	add(!s.Self.Issuer, `a host with a public address no longer reaches a private address of an issuer by its default route; `+

@@ -12,8 +12,8 @@ func TestStatusNamesTheCipherOfEachPeer(t *testing.T) {
 	down := core.PeerStatus{Gateway: "down", State: core.PeerUnreachable, Cipher: core.CipherChaCha20Poly1305}
 	for want, peers := range map[string][]core.PeerStatus{
 		"AES-256-GCM or ChaCha20-Poly1305 (avx2), depending on the peer": {down},
-		"AES-256-GCM in every session":                                   {aes, down},
-		"ChaCha20-Poly1305 (avx2) in every session":                      {chaCha},
+		"AES-256-GCM with every gateway":                                 {aes, down},
+		"ChaCha20-Poly1305 (avx2) with every gateway":                    {chaCha},
 		"ChaCha20-Poly1305 (avx2) with old; otherwise AES-256-GCM":       {aes, chaCha},
 		"AES-256-GCM with new; otherwise ChaCha20-Poly1305 (avx2)":       {aes, chaCha, chaCha},
 	} {

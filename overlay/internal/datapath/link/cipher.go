@@ -62,3 +62,9 @@ func (p *Port) UsesAES(id trust.GatewayID) bool {
 	pe := p.peer(id)
 	return pe != nil && pe.endpoint.UsesAES()
 }
+
+// AvoidsAES reports whether a filter has made a pair return to WireGuard's own cipher. Safe for concurrent use.
+func (p *Port) AvoidsAES(id trust.GatewayID) bool {
+	pe := p.peer(id)
+	return pe != nil && pe.avoidsAES.Load()
+}
