@@ -191,9 +191,7 @@ func (s *Set) Apply(ctx context.Context, want Desired) error {
 		return err
 	}
 	kept, gone, added := diffLinks(before, specs)
-	// The files of the new servers are checked before any link stops, because a server whose files are unreadable could
-	// not start again in a rollback.
-	if err := checkServers(added...); err != nil && !want.BestEffort {
+	if err := preflight(added, gone); err != nil && !want.BestEffort {
 		return err
 	}
 	undo, err := reconfigureLinks(kept, specs)

@@ -283,7 +283,7 @@ func (s *server) reconfigure(w spec) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if w.openVPN.Server.CRL != s.conf.Server.CRL {
-		if err := checkServers(w); err != nil {
+		if err := checkFiles(w); err != nil {
 			return err
 		}
 	}

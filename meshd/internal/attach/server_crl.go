@@ -85,19 +85,3 @@ func (s *server) checkCRL() error {
 	}
 	return s.crl.damage()
 }
-
-// checkServers returns an *Error for the first server whose server.conf or CRL cannot be read.
-func checkServers(specs ...spec) error {
-	for _, w := range specs {
-		if w.openVPN == nil || w.openVPN.Server == nil {
-			continue
-		}
-		if fault := w.openVPN.Server.Fault; fault != "" {
-			return &Error{"openvpn", w.openVPN.Name, errors.New(fault)}
-		}
-		if _, err := w.openVPN.ReadCRLs(); err != nil {
-			return &Error{"openvpn", w.openVPN.Name, err}
-		}
-	}
-	return nil
-}
