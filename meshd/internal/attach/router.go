@@ -202,8 +202,10 @@ func (r *router) attachment() (core.Attachment, []core.Route, bool) {
 		tunnel.Routes = slices.Concat(tunnel.Routes, r.pulled.Routes)
 		tunnel.Defaults = r.pulled.Defaults
 		tunnel.BlockLocal = r.pulled.BlockLocal
+		r.remote = cmp.Or(r.endpoint.Status().Peer.Addr().Unmap().WithZone(""), r.remote)
+		tunnel.PointToPoint = true
+		tunnel.Outer = r.remote
 		if end.File.Tunnel.Pull {
-			r.remote = cmp.Or(r.endpoint.Status().Peer.Addr().Unmap().WithZone(""), r.remote)
 			tunnel.Remote = r.remote
 		}
 		return core.Attachment{Interface: r.device, MTU: end.File.MTU, Local: end.File.Local(), HostTunnel: &tunnel}, routes, true

@@ -85,9 +85,8 @@ func At(self Member, rules []Rule, senders []Member) Filter {
 			f.Rules = append(f.Rules, resolved)
 		}
 		if self.is(r.From) && self.holds(r.From.Holder) {
-			// The source may be at this site, so the rule also applies within the site, where names are not resolved.
-			r.From = Who{Prefix: r.From.Prefix}
-			f.Within = self.HostTunnels.appendWithin(f.Within, r)
+			// The source may be at this site, so the rule also applies within the site.
+			f.Within = self.HostTunnels.appendFromSite(f.Within, r)
 		}
 	}
 	return f

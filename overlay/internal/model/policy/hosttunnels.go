@@ -14,7 +14,12 @@ import (
 //
 // The verdict on a flow must not depend on its path. So a gateway with a host tunnel recognises the other sites by their
 // addresses, and gives each flow of an attached interface the verdict that the flow would get through the overlay.
-// Any other address counts as the gateway's own site.
+// Any other address counts as the gateway's own site, like the clients of a server.
+//
+// A point-to-point tunnel leads to another router, which can translate any source to an address that no site has. So at a
+// gateway with such a tunnel, an allow rule for the own site matches only the addresses that the site is known to have.
+// The tunnel address of that router also meets the deny rules for the router's site. It gets none of that site's allow
+// rules, because the site is recognised by its endpoints, and a gateway can claim any endpoint.
 
 // HostTunnels is what the ACL needs to know of a gateway that has host tunnels. The zero value describes any other gateway.
 type HostTunnels struct {
@@ -22,19 +27,22 @@ type HostTunnels struct {
 	forwarded []netip.Prefix // the attached peers that the mesh forwards for, here and at the site's other gateways
 	ungranted []netip.Prefix // the configured addresses behind the host tunnels that no member has
 	others    []Member       // the gateways of other sites; each has in Prefixes the addresses that are its own
+	// pointToPoint says that a tunnel leads to another router. Only then is own set, which has the addresses of this site.
+	pointToPoint bool
+	own          []netip.Prefix
 	// translated maps the tunnel address of an attached router to the source that the router has at other sites.
 	translated map[netip.Addr]netip.Addr
 }
 
 // HostTunnelsOf returns the host tunnels of the gateway Model.Self. others are the gateways of other sites, with their
-// accepted grants in Prefixes. connected are the subnets of the host's interfaces.
+// accepted grants in Prefixes. connected are the addresses of the host's interfaces, each with the length of its subnet.
 func HostTunnelsOf(m *site.Model, others []Member, connected []netip.Prefix) HostTunnels {
 	forwarded, behind := m.AttachedSources()
 	if len(behind) == 0 {
 		return HostTunnels{}
 	}
 	t := HostTunnels{exist: true, translated: make(map[netip.Addr]netip.Addr)}
-	local := slices.Concat(connected, forwarded, m.Self.Granted, m.Map.Behind(m.Self.Granted))
+	local := slices.Concat(forwarded, m.Self.Granted, m.Map.Behind(m.Self.Granted))
 	for _, other := range m.Others {
 		forwarded = append(forwarded, cidr.Without(other.Connected(), behind)...)
 		if m.Self.SharesLAN(other.Placement) {
@@ -42,7 +50,31 @@ func HostTunnelsOf(m *site.Model, others []Member, connected []netip.Prefix) Hos
 		}
 	}
 	t.forwarded = cidr.Normalize(forwarded)
+	own := slices.Concat(local, forwarded)
+	for _, p := range connected {
+		local = append(local, p.Masked())
+		own = append(own, cidr.Host(p.Addr()))
+	}
 	t.others = withOwnAddresses(others, local)
+	for _, a := range m.Attachments {
+		behind = append(behind, a.FarEnd()...)
+		for _, addr := range a.Local {
+			own = append(own, cidr.Host(addr))
+		}
+		if a.HostTunnel != nil && a.HostTunnel.PointToPoint {
+			t.pointToPoint = true
+		} else {
+			own = append(own, a.Sources()...)
+		}
+	}
+	if t.pointToPoint {
+		for member := range m.Members {
+			if member.Overlay.IsValid() {
+				own = append(own, cidr.Host(member.Overlay))
+			}
+		}
+		t.own = cidr.Difference(cidr.Normalize(own), slices.Concat(addressesOf(Who{}, t.others), farEndsOf(t.others)))
+	}
 	t.ungranted = cidr.Difference(cidr.Normalize(behind), slices.Concat(m.Self.Granted, addressesOf(Who{}, t.others)))
 	for _, a := range m.Attachments {
 		for peer, source := range a.PeerSources {
@@ -77,6 +109,32 @@ func addressesOf(w Who, members []Member) (prefixes []netip.Prefix) {
 		prefixes = append(prefixes, m.destinations(w)...)
 	}
 	return cidr.Sorted(prefixes)
+}
+
+// farEndsOf returns the FarEnds of some members, sorted.
+func farEndsOf(members []Member) (prefixes []netip.Prefix) {
+	for _, m := range members {
+		prefixes = append(prefixes, m.FarEnds...)
+	}
+	return cidr.Sorted(prefixes)
+}
+
+// allowsOnlyOwn reports whether a rule whose source includes this site matches only the addresses in own.
+func (t HostTunnels) allowsOnlyOwn(r Rule) bool {
+	return t.pointToPoint && r.Allow && r.From.Site != "" && !r.From.Prefix.IsValid()
+}
+
+// appendFromSite appends a rule whose source includes this site to Filter.Within, where names are not resolved.
+func (t HostTunnels) appendFromSite(within []Rule, r Rule) []Rule {
+	sources := []netip.Prefix{r.From.Prefix}
+	if t.allowsOnlyOwn(r) {
+		sources = t.own
+	}
+	for _, p := range sources {
+		r.From = Who{Prefix: p}
+		within = t.appendWithin(within, r)
+	}
+	return within
 }
 
 // appendWithin appends a rule to Filter.Within. It limits a rule with OnlyForwarded, which has no source of its own, to
@@ -201,16 +259,31 @@ func (b *besideMeshBuilder) addTowards(members []Member, r Rule) {
 // resolveSource makes the source of a rule match the right addresses, and reports whether the source has any.
 // A source that includes this site matches every address, except those of the members that the source does not include.
 func (b *besideMeshBuilder) resolveSource(r *Rule) bool {
+	t := b.self.HostTunnels
+	byName := t.pointToPoint && r.From.Named() && !r.From.Prefix.IsValid()
+	r.From.allowing = byName && r.Allow
 	w := r.From
 	if _, done := b.filter.Groups[w]; done {
 		return len(b.filter.Groups[w]) > 0
 	}
 	includes := func(m Member) bool { return m.is(w) && m.holds(w.Holder) }
 	if !includes(b.self) {
-		b.filter.Groups[w] = addressesOf(w, b.self.HostTunnels.others)
+		b.filter.Groups[w] = addressesOf(w, t.others)
+		if byName && !r.Allow {
+			included := slices.DeleteFunc(slices.Clone(t.others), func(m Member) bool { return !includes(m) })
+			b.filter.Groups[w] = cidr.Normalize(slices.Concat(b.filter.Groups[w], farEndsOf(included)))
+		}
 		return len(b.filter.Groups[w]) > 0
 	}
-	excluded := addressesOf(Who{Prefix: w.Prefix}, slices.DeleteFunc(slices.Clone(b.self.HostTunnels.others), includes))
+	if t.allowsOnlyOwn(*r) {
+		b.filter.Groups[w] = cidr.Normalize(slices.Concat(t.own, addressesOf(w, t.others)))
+		return len(b.filter.Groups[w]) > 0
+	}
+	notIncluded := slices.DeleteFunc(slices.Clone(t.others), includes)
+	excluded := addressesOf(Who{Prefix: w.Prefix}, notIncluded)
+	if w.allowing {
+		excluded = append(excluded, farEndsOf(notIncluded)...)
+	}
 	if len(excluded) == 0 {
 		return true
 	}

@@ -149,3 +149,35 @@ func TestTestsAndPlansCoverClientsWithoutAGrant(t *testing.T) {
 		t.Errorf("got %+v, want the connections from the clients to the LAN", changes)
 	}
 }
+
+func TestRulesForThisSiteAndOrganisationAtATunnelInPlace(t *testing.T) {
+	list := func(text string) []netip.Prefix { return []netip.Prefix{netip.MustParsePrefix(text)} }
+	const client, router, foreignRouter = "10.8.0.2", "10.255.1.2", "10.255.2.2"
+	m := &site.Model{Attachments: []site.Attachment{
+		{HostTunnel: &site.HostTunnel{Addresses: list("10.8.0.1/24")}},
+		{HostTunnel: &site.HostTunnel{Addresses: list("10.255.1.1/30"), PointToPoint: true}},
+	}}
+	uni := Member{Organisation: "uni", Site: "uni-main", Prefixes: list("10.3.0.0/24"), FarEnds: list(foreignRouter + "/32")}
+	onlySite := []Rule{{Allow: true, From: Who{Site: "hq"}}, {}}
+	for _, tt := range []struct {
+		rules   []Rule
+		others  []Member
+		from    string
+		allowed bool
+	}{
+		{onlySite, nil, client, true},
+		{onlySite, nil, router, false},
+		{onlySite, []Member{uni}, client, true},
+		{onlySite, []Member{uni}, router, false},
+		{DenyOthers("planet", ""), nil, router, true},
+		{DenyOthers("planet", ""), []Member{uni}, router, true},
+		{DenyOthers("planet", ""), []Member{uni}, foreignRouter, false},
+	} {
+		self := Member{Organisation: "planet", Site: "hq", HostTunnels: HostTunnelsOf(m, tt.others, nil)}
+		filter := At(self, tt.rules, nil)
+		filter.BesideMesh = BesideMeshAt(self, tt.rules, tt.rules)
+		if got := filter.Inside().Admits(Flow{From: netip.MustParseAddr(tt.from), To: netip.MustParseAddr("10.1.0.5")}); got != tt.allowed {
+			t.Errorf("%+v: got %v", tt, got)
+		}
+	}
+}

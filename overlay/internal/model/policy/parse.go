@@ -82,6 +82,7 @@ type Who struct {
 	DNS                bool   // the DNS servers of Site, or of all sites
 
 	withOverlays bool // only in a Filter: Prefix stands for some overlay addresses too; see overlaysWithin
+	allowing     bool // only in Filter.BesideMesh: the name has other addresses in an allow rule than in a deny rule
 	ownClient    bool // Certificate stands only for a client of the gateway that applies the rule; see ParseLocal
 }
 

@@ -95,6 +95,10 @@ type HostTunnel struct {
 	BlockLocal netip.Addr
 	// Remote is the outer address of the peer, or zero. It keeps the host's route if a route through the tunnel contains it.
 	Remote netip.Addr
+	// PointToPoint says that another router is at the far end, and not the clients of a server. That router is not part of this site.
+	PointToPoint bool
+	// Outer is the last known outer address of that router, or zero. The ACL recognises the router's site by it.
+	Outer netip.Addr
 	// QueueLength is the length of the transmit queue in packets; 0 means the kernel's default.
 	QueueLength int
 }
@@ -121,6 +125,24 @@ func (a Attachment) Sources() []netip.Prefix {
 		}
 	}
 	return cidr.Sorted(out)
+}
+
+// FarEnd returns the tunnel addresses that the router at the far end of a point-to-point HostTunnel may have.
+// It returns none for any other attachment.
+func (a Attachment) FarEnd() []netip.Prefix {
+	t := a.HostTunnel
+	if t == nil || !t.PointToPoint {
+		return nil
+	}
+	var far, near []netip.Prefix
+	if t.Peer.IsValid() {
+		far = append(far, cidr.Host(t.Peer))
+	}
+	for _, p := range t.Addresses {
+		far = append(far, p.Masked())
+		near = append(near, cidr.Host(p.Addr()))
+	}
+	return cidr.Difference(cidr.Normalize(far), near)
 }
 
 // AttachedSources returns the Sources of all attachments. ofHost has those of the attachments with a HostTunnel, whose

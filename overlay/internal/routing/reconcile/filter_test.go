@@ -2,10 +2,12 @@ package reconcile
 
 import (
 	"net/netip"
+	"strings"
 	"testing"
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state/statetest"
@@ -44,6 +46,56 @@ func TestRulesForSitesApplyToAHostTunnel(t *testing.T) {
 		filter := f.host.got.Filter
 		flow := policy.Flow{From: netip.MustParseAddr(tt.from), To: netip.MustParseAddr(tt.to)}
 		if allowed := !filter.Denies() || filter.Inside().Match(flow).Allow; allowed != tt.allowed {
+			t.Errorf("%+v: allowed is %v", tt, allowed)
+		}
+	}
+}
+
+// The tunnel leads to the router of site three, which may translate its LAN to its tunnel address.
+func TestFarEndOfATunnelDoesNotCountAsThisSite(t *testing.T) {
+	const lan, near, far, secondLAN = "10.1.0.5", "10.255.0.1", "10.255.0.2", "172.16.0.5"
+	const atThree, elsewhere, unknown, unlisted = "198.51.100.3", "198.51.100.9", "", "unlisted"
+	const onlyOne = "allow from site:one to any\ndeny from any to any"
+	for _, tt := range []struct {
+		acl, outer, from, to string
+		allowed              bool
+	}{
+		{onlyOne, atThree, far, lan, false},
+		{onlyOne, atThree, far, near, false},
+		{onlyOne, atThree, far, "10.2.0.5", false},
+		{onlyOne, atThree, secondLAN, lan, false},
+		{onlyOne, elsewhere, far, lan, false},
+		{onlyOne, atThree, lan, far, true},
+		{onlyOne, atThree, near, far, true},
+		{"allow from 10.255.0.0/24 to any\ndeny from any to any", atThree, far, lan, true},
+		{"allow from site:three to any\ndeny from any to any", atThree, far, lan, false}, // a gateway can claim any endpoint
+		{"deny from site:three to site:one", atThree, far, lan, false},
+		{"deny from site:three to site:two", atThree, far, "10.2.0.5", false},
+		{"deny from site:three to site:one", unknown, far, lan, false},
+		{"deny from site:three to site:one", unlisted, far, lan, false},
+		{"deny from site:three to any", atThree, near, far, true},
+		{"deny from site:three to site:one", elsewhere, far, lan, true},
+		{"deny from site:two to site:one", atThree, far, lan, true},
+	} {
+		f := newFixture(t)
+		f.Add(f.CA.Gateway("gw-three", "three", "10.3.0.0/16").Record(func(r *record.Record) {
+			r.Endpoints = nil
+			if tt.outer != unlisted {
+				r.Endpoints = []netip.AddrPort{netip.MustParseAddrPort(atThree + ":17946")}
+			}
+		}))
+		outer, _ := netip.ParseAddr(strings.Replace(tt.outer, unlisted, atThree, 1))
+		f.c.attachments = []site.Attachment{{Interface: "vtun3", Local: []netip.Addr{netip.MustParseAddr(near)}, HostTunnel: &site.HostTunnel{
+			Addresses: []netip.Prefix{netip.MustParsePrefix(near + "/32")}, Peer: netip.MustParseAddr(far), PointToPoint: true, Outer: outer,
+			Routes: []site.TunnelRoute{{Prefix: netip.MustParsePrefix("10.3.0.0/16")}},
+		}}}
+		signed := trust.Policy{Delegation: f.CA.Delegation, Time: time.Now(), By: "gw-one", Text: tt.acl + "\n"}
+		if err := f.Policies.Offer(statetest.Must(signed.Sign(f.Self.Mesh, f.CA.Issuing))); err != nil {
+			t.Fatal(err)
+		}
+		f.mustApply(t)
+		flow := policy.Flow{From: netip.MustParseAddr(tt.from), To: netip.MustParseAddr(tt.to)}
+		if allowed := f.host.got.Filter.Inside().Match(flow).Allow; allowed != tt.allowed {
 			t.Errorf("%+v: allowed is %v", tt, allowed)
 		}
 	}

@@ -2,6 +2,7 @@ package reconcile
 
 import (
 	"net/netip"
+	"slices"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/engine"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
@@ -27,17 +28,41 @@ func (c *Reconciler) hostTunnelsOf(in engine.Inputs, m *site.Model) policy.HostT
 		for _, g := range a.Grants {
 			other.Prefixes = in.Imports.AppendAccepted(other.Prefixes, a.Org, g.Prefix)
 		}
+		for _, tunnel := range m.Attachments {
+			if far := tunnel.FarEnd(); len(far) > 0 && c.mayLeadTo(tunnel, a, other.Prefixes) {
+				other.FarEnds = append(other.FarEnds, far...)
+			}
+		}
 		others = append(others, other)
 	}
 	var connected []netip.Prefix
 	for _, i := range c.cfg.Host.Facts().Interfaces {
 		for _, a := range i.Addresses {
 			if !i.Ours {
-				connected = append(connected, a.Prefix.Masked())
+				connected = append(connected, a.Prefix)
 			}
 		}
 	}
 	return policy.HostTunnelsOf(m, others, connected)
+}
+
+// mayLeadTo reports whether the router at the far end of a point-to-point tunnel may be at the site of a gateway with
+// the given prefixes. Until that router's outer address is known, it may be at any site.
+//
+// The routes through the tunnel may be in transit, so they decide only for a gateway that publishes no endpoint.
+func (c *Reconciler) mayLeadTo(tunnel site.Attachment, a engine.Announcement, prefixes []netip.Prefix) bool {
+	outer := tunnel.HostTunnel.Outer
+	if !outer.IsValid() {
+		return true
+	}
+	if r, ok := c.cfg.Registry.Get(a.ID); ok && len(r.Endpoints) > 0 {
+		return slices.ContainsFunc(r.Endpoints, func(e netip.AddrPort) bool { return e.Addr().Unmap() == outer })
+	}
+	facts, configured := c.cfg.Host.Facts(), tunnel.Sources()
+	return slices.ContainsFunc(prefixes, func(p netip.Prefix) bool {
+		route, _ := facts.Overrides(p.Addr(), netip.Prefix{}) // without a route, the interface is ""
+		return route.Interface == tunnel.Interface || slices.ContainsFunc(configured, p.Overlaps)
+	})
 }
 
 // BehindHostTunnel reports whether an address belongs to a host tunnel, or the best of the host's own routes leads it there.
