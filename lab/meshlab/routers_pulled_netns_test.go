@@ -126,3 +126,36 @@ func TestRoutersWithAPushedDefaultRouteLeakNothing(t *testing.T) {
 		t.Errorf("routes (-before +after a crash and the cleanup):\n%s", diff)
 	}
 }
+
+// Without persist-tun, OpenVPN closes the interface of a client whose peer is gone, and so the backup routes take over.
+func TestRoutersDropTheRoutesOfADeadClientEnd(t *testing.T) {
+	t.Parallel()
+	w := newPushingServer(t, "route 172.16.1.0 255.255.255.0")
+	w.systemctl(2, "disable", "openvpn@vtun1")
+	w.shell(2, "sed -i '/^persist-tun/d; $a route 172.16.2.0 255.255.255.0' etc/openvpn/vtun1.conf")
+	w.systemctl(2, "enable", "openvpn@vtun1")
+	await := func(device string, addresses ...string) {
+		t.Helper()
+		for _, addr := range addresses {
+			mustPrint(t, w.Lab, "gw2", "dev "+device, "ip route get "+addr)
+		}
+	}
+	const pushed, inFile = "172.16.1.1", "172.16.2.1"
+	await("vtun1", pushed, inFile)
+	w.systemctl(1, "disable", "openvpn@vtun2")
+	await("eth0", pushed, inFile)
+
+	w.replaceClient()
+	mustPrint(t, w.Lab, "gw2", "10.255.12.2", "ip address show vtun1")
+	await("eth0", pushed, inFile)
+	w.systemctl(1, "enable", "openvpn@vtun2")
+	await("vtun1", pushed, inFile)
+	w.systemctl(1, "disable", "openvpn@vtun2")
+	await("eth0", pushed, inFile)
+
+	w.shell(1, "sed -i /172.16.1.0/d etc/openvpn/vtun2.conf")
+	w.systemctl(1, "enable", "openvpn@vtun2")
+	mustPrint(t, w.Lab, "h2", " 0% packet loss", "ping -c 1 -W 1 192.168.1.2")
+	await("vtun1", inFile, "fd99::1")
+	await("eth0", pushed)
+}

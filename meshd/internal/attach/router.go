@@ -34,6 +34,7 @@ type router struct {
 	filter          *filter           // the source filter of endpoint; a tunnel in place does not use it
 	device          string            // the name of the interface
 	pulled          serverconf.Pulled // what the peer of a tunnel in place has pushed; a refused option fails the tunnel
+	pulledIn        uint64            // the number of the endpoint's connection that has brought pulled; 0 means none
 	remote          netip.Addr        // the last known outer address of that peer
 	wasUp           bool              // the router has been up at some time
 	since           time.Time         // when the endpoint was lost
@@ -99,8 +100,29 @@ func (r *router) takePulled(options []string) {
 	pulled := r.conf.End.File.Pull(options)
 	r.mu.Lock()
 	r.pulled = pulled
+	r.pulledIn = 1 // the options can arrive before open has stored the endpoint
+	if r.endpoint != nil {
+		r.pulledIn = connectionOf(r.endpoint.Status())
+	}
 	r.mu.Unlock()
 	r.set.wake()
+}
+
+// connectionOf returns the number of an endpoint's current connection, counted from 1.
+func connectionOf(s openvpn.Status) uint64 { return s.Restarts + 1 }
+
+// keepsDownLocked reports whether OpenVPN would have no interface for a tunnel in place now, so that backup routes apply.
+// A pushed redirection or a refused option counts as persist-tun, so that no traffic falls back to the uplink.
+func (r *router) keepsDownLocked() bool {
+	t := r.conf.End.File.Tunnel
+	hasConnected := r.pulledIn > 0 || !t.Pull && r.wasUp
+	redirects := len(r.pulled.Defaults) > 0 || r.pulled.BlockLocal.IsValid()
+	if !t.Delayed || t.Persistent && hasConnected || redirects || len(r.pulled.Refused) > 0 {
+		return false
+	}
+	s := r.endpoint.Status()
+	awaitsOptions := t.Pull && r.pulledIn != connectionOf(s)
+	return s.State != openvpn.StateUp || awaitsOptions
 }
 
 // run follows the endpoint, and opens a new endpoint whenever there is none, until ctx ends.
@@ -163,6 +185,7 @@ func (r *router) markLost(err error) {
 	defer r.mu.Unlock()
 	r.earlierCounters = r.countersLocked()
 	r.endpoint, r.filter = nil, nil
+	r.pulledIn = 0
 	r.lost = err
 	r.since = time.Now()
 }
@@ -205,6 +228,7 @@ func (r *router) attachment() (core.Attachment, []core.Route, bool) {
 		r.remote = cmp.Or(r.endpoint.Status().Peer.Addr().Unmap().WithZone(""), r.remote)
 		tunnel.PointToPoint = true
 		tunnel.Outer = r.remote
+		tunnel.Down = r.keepsDownLocked()
 		if end.File.Tunnel.Pull {
 			tunnel.Remote = r.remote
 		}

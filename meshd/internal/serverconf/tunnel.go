@@ -27,6 +27,10 @@ type Tunnel struct {
 	Push         []string
 	Pull         bool // this end applies the routes that the peer pushes
 
+	// Delayed says that OpenVPN opens the interface only once it is connected. Unless Persistent, it closes the interface
+	// with the connection.
+	Delayed, Persistent bool
+
 	routeDefaults []Option // route-gateway and route-metric, which also apply to pulled routes
 }
 
@@ -70,6 +74,8 @@ func (r *reader) readTunnelRole() {
 	}
 	asksForOptions := isClient && (r.has("client") || r.has("pull"))
 	t.Pull = asksForOptions && !r.has("route-nopull")
+	t.Delayed = asksForOptions
+	t.Persistent = r.has("persist-tun")
 }
 
 var tunnelProtocol = regexp.MustCompile(`^(udp|tcp)([46]?)(-server|-client)?$`)

@@ -16,14 +16,20 @@ import (
 
 // ConfigureTunnel brings an interface up, and adds the addresses and routes that it lacks. It adds them as ip(8) would,
 // without RouteProtocol. They need no journal, because they vanish with the interface.
-// If the host has a route with the same prefix and metric, that route stays.
+// If the host has a route with the same prefix and metric, that route stays. With t.Down, the interface goes down
+// instead, and gets only its addresses.
 func ConfigureTunnel(name string, t site.HostTunnel) error {
+	setState, state := netlink.LinkSetUp, "up"
+	if t.Down {
+		setState, state = netlink.LinkSetDown, "down"
+		t.Routes = nil
+	}
 	link, err := netlink.LinkByName(name)
 	if err == nil {
-		err = netlink.LinkSetUp(link)
+		err = setState(link)
 	}
 	if err != nil {
-		return fmt.Errorf("bring %s up: %w", name, err)
+		return fmt.Errorf("bring %s %s: %w", name, state, err)
 	}
 	var errs []error
 	if t.QueueLength != 0 && link.Attrs().TxQLen != t.QueueLength {

@@ -80,8 +80,8 @@ type Attachment struct {
 	HostTunnel *HostTunnel
 }
 
-// HostTunnel has the addresses and routes of an interface, as ip(8) would set them. They disappear with the interface,
-// and must not change while the interface exists.
+// HostTunnel has the addresses and routes of an interface, as ip(8) would set them. They disappear with the interface.
+// A route that is no longer listed stays until the interface goes down.
 type HostTunnel struct {
 	// Addresses are the addresses of the interface, each with the prefix length of its subnet.
 	Addresses []netip.Prefix
@@ -99,6 +99,8 @@ type HostTunnel struct {
 	PointToPoint bool
 	// Outer is the last known outer address of that router, or zero. The ACL recognises the router's site by it.
 	Outer netip.Addr
+	// Down keeps the interface down, so that neither the kernel nor a routing daemon has a route through it.
+	Down bool
 	// QueueLength is the length of the transmit queue in packets; 0 means the kernel's default.
 	QueueLength int
 }
