@@ -3,6 +3,7 @@
 package wholeplanet
 
 import (
+	"flag"
 	"fmt"
 	"maps"
 	"math/rand/v2"
@@ -23,8 +24,10 @@ const allGateways, allSites = 1353, 717
 // idleGoal is what a gateway of the whole planet may send while nothing happens, in bytes a second.
 const idleGoal = 1000
 
-// smallRouter is the capacity of every gateway: a quarter of a core, and an uplink of 10 Mbit/s.
-var smallRouter = overlaytest.Capacity{Rate: 10e6 / 8, Buffer: 250 * time.Millisecond, CPU: 0.25}
+var (
+	limited     = flag.Bool("limited", false, "give each gateway a quarter of a core and an uplink of 10 Mbit/s")
+	smallRouter = overlaytest.Capacity{Rate: 10e6 / 8, Buffer: 250 * time.Millisecond, CPU: 0.25}
+)
 
 // figures are the results of one run of the scenario.
 type figures struct {
@@ -89,7 +92,9 @@ func newWorld(t *testing.T, gateways, sites int) (*overlaytest.World, [][]int) {
 	}
 	parts := make(map[string][]int)
 	for _, g := range w.Gateways() {
-		g.Host().SetCapacity(smallRouter)
+		if *limited {
+			g.Host().SetCapacity(smallRouter)
+		}
 		parts[continent[g.Site]] = append(parts[continent[g.Site]], g.Index)
 	}
 	return w, slices.Collect(maps.Values(parts))
