@@ -89,8 +89,17 @@ func (p *Prober) SetTLSPaths(id trust.GatewayID, paths []via.Path) {
 func (p *Prober) relaySearchDelay() time.Duration { return loop.Scale(relaySearchAfter, p.gateways()) }
 
 // restartRelaySearches is called when a new relay is available. It resets the backoff of the relay search for every
-// peer that is unreachable or whose path has a defect.
+// peer that is unreachable or whose path has a defect. Beyond relaysCompared relays, the searches reach a new relay in turn.
 func (p *Prober) restartRelaySearches(now time.Time) {
+	reachable := 0
+	for id := range p.relays {
+		if r := p.peers[id]; r != nil && r.leg() != nil {
+			reachable++
+		}
+	}
+	if reachable > relaysCompared {
+		return
+	}
 	for _, pe := range p.peers {
 		if !pe.watch.alive || pe.path.defect() != NoDefect {
 			pe.relaySearch = relaySearch{due: earliest(now.Add(p.relaySearchDelay()), pe.relaySearch.due)}
@@ -230,7 +239,8 @@ func (pe *peer) probeNextFallbacks(now time.Time) {
 	relays := p.relaysTo(pe)
 	count := relaysWanted
 	// If the first attempt has failed and the peer is unreachable, each further attempt tries more relays at once.
-	if search.attempts > 0 && !pe.watch.alive {
+	// The many unused peers beyond the partition of a large mesh are not worth that.
+	if search.attempts > 0 && !pe.watch.alive && pe.retryInterval(now) <= slowRetry {
 		count = relaysCompared
 	}
 	for range min(count, len(relays)) {
