@@ -18,7 +18,7 @@ const (
 	busyGCPercent  = 100
 	// The control plane is quiet while it allocates less than quietBytes in each gcWindow.
 	gcWindow   = 5 * time.Second
-	quietBytes = 1 << 20
+	quietBytes = 4 << 20 // about one collection at quietGCPercent
 )
 
 // The daemon uses startGCPercent for its first startTime, while the heap grows from nothing. Packets would wait for
