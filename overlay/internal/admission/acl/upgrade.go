@@ -22,7 +22,7 @@ import (
 // that joins later thus gets nothing. The document has the format of 0.6.0, so gateways of that release enforce it too.
 
 // needsUpgrade reports whether a policy lacks a list of imports.
-func needsUpgrade(p *policydb.Policy) bool { return p.Boundary == nil || p.Boundary.Imports == nil }
+func needsUpgrade(p *policydb.Policy) bool { return !p.Boundary.ListsImports() }
 
 // upgraded completes the document d of a policy that needsUpgrade. stored is the boundary of that policy, or nil.
 func (s *Service) upgraded(d meshtypes.Document, stored *policy.Boundary) meshtypes.Document {

@@ -42,7 +42,7 @@ type Ticket struct {
 func NewTicketOffline(store meshtypes.Store, req meshtypes.TicketRequest, seeds []netip.AddrPort, seedNames ...string) (Ticket, error) {
 	return offline(store, func(self *state.Identity, db *meshdb.DB, i *Issuer) (Ticket, error) {
 		// Without a document, a new organisation could connect, and the first document would keep that access.
-		if b := db.Policies.Current().Boundary; req.SitePrefix != "" && (b == nil || b.Imports == nil) {
+		if req.SitePrefix != "" && !db.Policies.Current().Boundary.ListsImports() {
 			return Ticket{}, fmt.Errorf("%w: this organisation is open to all others until it has a document; "+
 				"start the gateway, which signs the document", ErrTicketRequest)
 		}

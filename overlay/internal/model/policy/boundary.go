@@ -42,6 +42,9 @@ func DenyOthers(organisation, why string) []Rule {
 	}
 }
 
+// ListsImports reports whether b limits what is accepted from other organisations, as every document does. b may be nil.
+func (b *Boundary) ListsImports() bool { return b != nil && b.Imports != nil }
+
 // Rules returns the rules that enforce the default verdict after the ACL. A nil b, or the default allow, needs no rules.
 func (b *Boundary) Rules(organisation string) []Rule {
 	if b == nil || !b.Deny {
