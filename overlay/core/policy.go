@@ -43,6 +43,12 @@ func CheckACL(rules []string) error {
 	return err
 }
 
+// ExemptionOfRemoteClient returns the first rule for Config.ACL that tries to exempt an OpenVPN client of another site
+// than site from a later deny rule, or "". Only the signed ACL can do that.
+func ExemptionOfRemoteClient(site string, rules []string) string {
+	return policy.ExemptionOfRemoteClient(site, rules)
+}
+
 // CheckPolicy validates an ACL without applying it. The error lists the syntax errors or the failed tests. The warnings
 // list the rules that have no effect in the mesh as it is now. Each message begins with file.
 func (t *Trust) CheckPolicy(file, text string) (warnings []string, _ error) {

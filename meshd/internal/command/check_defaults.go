@@ -65,15 +65,9 @@ func servesFile(o conf.OpenVPN) bool { return o.InPlace() && !o.Server.Source.Tu
 // checkCertificateRules returns an error if a local rule exempts an OpenVPN client of another site from a later deny rule.
 // After the upgrade, such a rule matches no connection.
 func checkCertificateRules(site string, c *conf.Config) error {
-	for i, rule := range c.ACL {
-		words := strings.Fields(rule)
-		if len(words) < 3 || words[0] != "allow" || !hasRule(strings.Join(c.ACL[i:], "\n"), "deny") {
-			continue
-		}
-		if strings.HasPrefix(words[2], "cert:") && !strings.HasPrefix(words[2], "cert:"+site+"/") {
-			return fmt.Errorf("the local rule %q will admit only clients of this gateway; "+
-				"move it into the signed ACL, together with the deny rules after it", rule)
-		}
+	if rule := core.ExemptionOfRemoteClient(site, c.ACL); rule != "" {
+		return fmt.Errorf("the local rule %q will admit only clients of this gateway; "+
+			"move it into the signed ACL, together with the deny rules after it", rule)
 	}
 	return nil
 }

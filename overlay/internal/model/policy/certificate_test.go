@@ -109,3 +109,20 @@ func TestOwnClientOverridesTheLeaseOfThePartner(t *testing.T) {
 		}
 	}
 }
+
+func TestExemptionOfARemoteClientNeedsALaterDenyRule(t *testing.T) {
+	const remote, own, deny = "allow from cert:lima/anna to any", "allow from cert:hq/anna to any", "deny from any to any"
+	for _, tt := range []struct {
+		lines []string
+		want  string
+	}{
+		{[]string{own, remote, deny}, remote},
+		{[]string{own, deny}, ""},
+		{[]string{deny, remote}, ""},
+		{[]string{"deny from cert:lima/anna to any", deny}, ""},
+	} {
+		if got := ExemptionOfRemoteClient("hq", tt.lines); got != tt.want {
+			t.Errorf("%q: got %q, want %q", tt.lines, got, tt.want)
+		}
+	}
+}

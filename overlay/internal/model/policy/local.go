@@ -42,6 +42,24 @@ func ParseLocal(organisation string, lines []string) (rules []Rule, err error) {
 	return rules, nil
 }
 
+// ExemptionOfRemoteClient returns the first local rule that exempts an OpenVPN client of another site than site from a later
+// deny rule, or "". Such a rule matches no connection; see ParseLocal.
+func ExemptionOfRemoteClient(site string, lines []string) string {
+	exemption := ""
+	for _, line := range lines {
+		rules, _ := ParseLocal("", []string{line}) // an invalid line has no rules
+		for _, r := range rules {
+			if !r.Allow && exemption != "" {
+				return exemption
+			}
+			if r.From.ownClient && r.From.Site != site && !r.Outbound {
+				exemption = cmp.Or(exemption, line)
+			}
+		}
+	}
+	return ""
+}
+
 // SignedForm returns the lines of a signed ACL that admit the present other organisations to the member at, as its local rule
 // does. text is the Text of that rule. A signed rule for the internet applies to every exit, so it needs withInternet.
 func (m Mesh) SignedForm(at Member, text string, withInternet bool) (lines []string) {
