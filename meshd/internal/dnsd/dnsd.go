@@ -120,10 +120,8 @@ func (s *Server) run(ctx context.Context) {
 			hostChanged = s.mesh.HostChanged()
 		}
 		var nextPass <-chan time.Time
-		if c.Auto || len(c.Listen) > 0 || c.HostsFile != "" {
-			nextPass = time.After(interval)
-		} else if s.isDefault(c) {
-			nextPass = time.After(defaultInterval)
+		if pause := s.pauseFor(c); pause > 0 {
+			nextPass = time.After(pause)
 		}
 		select {
 		case <-ctx.Done():
@@ -141,6 +139,17 @@ func (s *Server) run(ctx context.Context) {
 	}
 }
 
+// pauseFor returns the time between two passes, or 0 if the configuration does not depend on the host's state.
+func (s *Server) pauseFor(c conf.DNS) time.Duration {
+	switch {
+	case c.Auto || len(c.Listen) > 0 || c.HostsFile != "":
+		return interval
+	case s.isDefault(c):
+		return defaultInterval
+	}
+	return 0
+}
+
 // apply is one pass: it publishes the names, adjusts the listeners and systemd-resolved, and logs the new warnings.
 // changed says that Set has just delivered c.
 func (s *Server) apply(ctx context.Context, c conf.DNS, changed bool) {
@@ -148,11 +157,7 @@ func (s *Server) apply(ctx context.Context, c conf.DNS, changed bool) {
 		s.hosts.read = nil            // read the hosts file again
 		s.resolved.next = time.Time{} // end the pause after a failure
 	}
-	pause := interval
-	if s.isDefault(c) {
-		pause = defaultInterval
-	}
-	if changed || time.Since(s.scanned) >= pause {
+	if changed || time.Since(s.scanned) >= s.pauseFor(c) {
 		s.scanned = time.Time{}
 	}
 	names, found := s.hosts.names(c)

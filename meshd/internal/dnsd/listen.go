@@ -78,7 +78,9 @@ func (s *Server) listen(ctx context.Context, c conf.DNS) (found []core.Finding) 
 func (s *Server) yieldToOtherServers(want []netip.AddrPort, redirected bool) (busy []netip.AddrPort) {
 	// Reading the kernel's whole table of sockets takes milliseconds, so a change of the host alone does not repeat it.
 	lacksListener := slices.ContainsFunc(want, func(at netip.AddrPort) bool { return s.listeners[at] == nil })
-	if (redirected || len(s.occupied) > 0) && (lacksListener || s.scanned.IsZero()) {
+	isDue := lacksListener || s.scanned.IsZero()
+	needsTable := redirected || len(s.occupied) > 0 // otherwise a failed bind shows another server
+	if needsTable && isDue {
 		busy = inUse(want)
 		s.scanned = time.Now()
 	}
