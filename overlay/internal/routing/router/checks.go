@@ -1,6 +1,7 @@
 package router
 
 import (
+	"cmp"
 	"fmt"
 	"io/fs"
 	"net/netip"
@@ -58,7 +59,8 @@ func (h *kernel) check() {
 	report.Set(check.RPFilter, c.reversePath()...)
 	report.Set(check.Conntrack, c.conntrack()...)
 	report.Set(check.UplinkDown, c.downUplinks()...)
-	report.Set(check.RouteOverride, slices.Concat(c.uplinkSubnets(h.grantedOnHost(*want)), c.overrides())...)
+	shared := cmp.Or(h.fw.shared.Load(), new([]fw.Subnet))
+	report.Set(check.RouteOverride, slices.Concat(c.uplinkSubnets(*shared), c.overrides())...)
 }
 
 // hostChecks finds the settings and routes of the host that keep packets from or to the mesh from passing. Each check only
@@ -352,22 +354,18 @@ const maxOverrides = 8
 
 // uplinkSubnets finds the subnets of an uplink that lie within a prefix of another site. The egress rules drop the packets
 // that this host forwards there, so the LAN reaches neither that part of the site nor the uplink's other hosts.
-func (c hostChecks) uplinkSubnets(granted []netip.Prefix) (found []finding.Finding) {
-	for _, name := range hostnet.Links(c.facts.AllUplinks()) {
-		link, _ := c.facts.Interface(name)
-		for _, a := range link.Addresses {
-			subnet := a.Prefix.Masked()
-			route := longestCovering(c.want.Routes, subnet)
-			isChosen := cidr.CoveredBy(subnet, granted) || cidr.CoveredBy(subnet, c.facts.Unencrypted)
-			if !route.IsValid() || subnet.IsSingleIP() || isChosen || link.VPN {
-				continue
-			}
-			found = append(found, finding.Finding{
-				Cause: fmt.Sprintf("the subnet %v of the uplink %s lies within %v of another site, "+
-					"so meshd drops the packets that this host forwards to that part", subnet, name, route),
-				Fix: "renumber the uplink's network; if the other site does not use that part, list it under unencrypted in meshd.yaml",
-			})
+// shared is fw.Egress.Shared.
+func (c hostChecks) uplinkSubnets(shared []fw.Subnet) (found []finding.Finding) {
+	for _, s := range shared {
+		route := longestCovering(c.want.Routes, s.Prefix)
+		if !route.IsValid() || s.Prefix.IsSingleIP() || cidr.CoveredBy(s.Prefix, c.facts.Unencrypted) {
+			continue
 		}
+		found = append(found, finding.Finding{
+			Cause: fmt.Sprintf("the subnet %v of the uplink %s lies within %v of another site, "+
+				"so meshd drops the packets that this host forwards to that part", s.Prefix, s.Link, route),
+			Fix: "renumber the uplink's network; if the other site does not use that part, list it under unencrypted in meshd.yaml",
+		})
 	}
 	return found
 }

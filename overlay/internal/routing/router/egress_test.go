@@ -138,11 +138,14 @@ func TestUplinkSubnetWithinAnotherSiteIsAWarning(t *testing.T) {
 		"listed":              {routes: prefixes("10.0.0.0/8"), unencrypted: subnet},
 	} {
 		c := hostChecks{want: State{Routes: tt.routes}, facts: hostnet.Facts{
-			Interfaces:  []hostnet.Interface{card("wan0", "10.3.0.77/25")},
-			Routes:      hostnet.NewRouteTable(hostnet.HostRoute{Prefix: everywhere[0], Interface: "wan0"}),
+			Interfaces: []hostnet.Interface{card("wan0", "10.3.0.77/25")},
+			Routes: hostnet.NewRouteTable(
+				hostnet.HostRoute{Prefix: everywhere[0], Interface: "wan0"},
+				hostnet.HostRoute{Prefix: subnet[0], Interface: "wan0", Protocol: hostnet.ProtocolKernel}),
 			Unencrypted: tt.unencrypted,
 		}}
-		if got := c.uplinkSubnets(tt.granted); len(got) != tt.want {
+		_, shared := permittedOnUplinks(c.facts, fw.Egress{Uplinks: []string{"wan0"}, Mesh: tt.routes}, tt.granted, nil)
+		if got := c.uplinkSubnets(shared); len(got) != tt.want {
 			t.Errorf("%s: got %v, want %d warnings", name, got, tt.want)
 		}
 	}

@@ -29,13 +29,14 @@ type firewall struct {
 	repair, diagnose loop.Trigger // repair makes run restore the table; diagnose makes run repeat the checks of the host
 	changed          func()       // called when the result of unenforced changes between nil and an error
 
-	denies   atomic.Bool           // the ACL has a deny rule
-	failure  atomic.Pointer[error] // why the rules are not in the kernel; nil if they are
-	diverted atomic.Bool           // policy routing leads packets past the overlay
-	blocked  atomic.Bool           // a foreign chain certainly drops all new forwarded connections of one direction
-	warnMu   sync.Mutex            // held by warnUnannounced, so that an older result is never reported last
-	networks []fw.Network          // the directly connected networks of the last apply; guarded by warnMu
-	last     *fw.Desired           // the rules of the last apply; used by the goroutine of Host.Apply only
+	denies   atomic.Bool                 // the ACL has a deny rule
+	failure  atomic.Pointer[error]       // why the rules are not in the kernel; nil if they are
+	diverted atomic.Bool                 // policy routing leads packets past the overlay
+	blocked  atomic.Bool                 // a foreign chain certainly drops all new forwarded connections of one direction
+	warnMu   sync.Mutex                  // held by warnUnannounced, so that an older result is never reported last
+	networks []fw.Network                // the directly connected networks of the last apply; guarded by warnMu
+	shared   atomic.Pointer[[]fw.Subnet] // fw.Egress.Shared of the last apply; nil before the first
+	last     *fw.Desired                 // the rules of the last apply; used by the goroutine of Host.Apply only
 }
 
 const (
@@ -72,6 +73,7 @@ func CheckFirewall(link string) error {
 // apply installs the table. run keeps it intact.
 func (f *firewall) apply(want fw.Desired) {
 	f.last = &want
+	f.shared.Store(&want.Egress.Shared)
 	f.warnMu.Lock()
 	f.networks = want.Networks
 	f.warnMu.Unlock()
