@@ -36,7 +36,7 @@ var rules = []rule{
 	// The process and its log.
 	{names: "daemon disable-dco down-pre echo engine errors-to-stderr fast-io iproute machine-readable-output memstats mlock mute " +
 		"mute-replay-warnings nice parameter persist-key persist-local-ip persist-remote-ip persist-tun prng providers remap-usr1 " +
-		"script-security setcon setenv setenv-safe suppress-timestamps syslog tmp-dir up-delay up-restart use-prediction-resistance " +
+		"script-security setcon setenv setenv-safe suppress-timestamps syslog tmp-dir up-restart use-prediction-resistance " +
 		"verb writepid"},
 	// Sockets, queues and tables.
 	{names: "bcast-buffers connect-freq connect-freq-initial explicit-exit-notify float hash-size max-routes max-routes-per-client " +
@@ -102,7 +102,7 @@ var rules = []rule{
 	{
 		names: "auth-token auth-token-user auth-user-pass client connection http-proxy http-proxy-option http-proxy-override " +
 			"http-proxy-user-pass key-derivation nobind peer-id proto-force protocol-flags pull pull-filter push-continuation remote " +
-			"secret socks-proxy static-challenge tls-client",
+			"secret socks-proxy static-challenge tls-client up-delay",
 		refusal: "the option is for a client or a point-to-point tunnel",
 		fix:     "remove the line",
 	},
@@ -116,7 +116,7 @@ var rules = []rule{
 
 // tunnelRules has the options whose rule differs for the end of a point-to-point tunnel.
 var tunnelRules = []rule{
-	{supported: true, names: "client explicit-exit-notify float nobind pull route-nopull tls-client tls-server"},
+	{supported: true, names: "client explicit-exit-notify float nobind persist-tun pull route-nopull tls-client tls-server up-delay"},
 	{supported: true, least: 1, names: "peer-fingerprint remote rport secret"},
 	{names: "max-clients status-version"},
 	{names: "status", warning: "meshd does not write this file for a tunnel", fix: "read meshd status --json"},

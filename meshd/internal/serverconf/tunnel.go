@@ -27,8 +27,8 @@ type Tunnel struct {
 	Push         []string
 	Pull         bool // this end applies the routes that the peer pushes
 
-	// Delayed says that OpenVPN opens the interface only once it is connected. Unless Persistent, it closes the interface
-	// with the connection.
+	// Delayed says that OpenVPN opens the interface only once it is connected, as with pull or up-delay. Unless Persistent,
+	// it closes the interface with the connection.
 	Delayed, Persistent bool
 
 	routeDefaults []Option // route-gateway and route-metric, which also apply to pulled routes
@@ -74,7 +74,7 @@ func (r *reader) readTunnelRole() {
 	}
 	asksForOptions := isClient && (r.has("client") || r.has("pull"))
 	t.Pull = asksForOptions && !r.has("route-nopull")
-	t.Delayed = asksForOptions
+	t.Delayed = asksForOptions || r.has("up-delay")
 	t.Persistent = r.has("persist-tun")
 }
 

@@ -102,3 +102,19 @@ func TestEndOfATunnelIgnoresTheLimitOfClientsAsOpenVPNDoes(t *testing.T) {
 		t.Error(report.Refusals)
 	}
 }
+
+func TestEndOfATunnelKnowsWhenOpenVPNHasItsInterface(t *testing.T) {
+	type lifetime struct{ delayed, persistent bool }
+	for text, want := range map[string]lifetime{
+		staticEnd:                           {},
+		staticEnd + "up-delay":              {delayed: true},
+		staticEnd + "up-delay\npersist-tun": {delayed: true, persistent: true},
+		clientEnd:                           {delayed: true},
+		clientEnd + "persist-tun":           {delayed: true, persistent: true},
+	} {
+		end := parseEnd(text).Server.Tunnel
+		if got := (lifetime{end.Delayed, end.Persistent}); got != want {
+			t.Errorf("%s: got %+v, want %+v", text, got, want)
+		}
+	}
+}
