@@ -62,3 +62,16 @@ func TestPublicAddressOfAnotherExitIsKnownFromItsRecord(t *testing.T) {
 		t.Errorf("got %v, want the built-in rule of the exit", err)
 	}
 }
+
+func TestTestLinesNameTheGatewaysWhoseTunnelsTheyLeaveOut(t *testing.T) {
+	l := peerstest.New()
+	hasTunnel := func(r *record.Record) { r.Capabilities |= record.HasHostTunnel }
+	statetest.Must(l.Registry.PutOwn(l.Gateway.Record(hasTunnel)))
+	l.Add(l.CA.Gateway("gw-two", "two", "10.2.0.0/16").Record(hasTunnel))
+	l.Add(l.CA.Gateway("gw-three", "three", "10.3.0.0/16").Record())
+	s, _ := newService(t, l, peerapitest.Network{})
+	warnings, err := s.Check(t.Context(), "f", "deny from any to site:two\ntest deny from any to site:two")
+	if err != nil || len(warnings) != 1 || !strings.HasSuffix(warnings[0], "on: gw-two") {
+		t.Errorf("got %q, %v; want a warning that names gw-two", warnings, err)
+	}
+}

@@ -40,7 +40,7 @@ func (s *Service) checkLocal() error {
 	var sharing []policy.Member // this gateway, and the gateways on its LAN
 	for member := range s.cfg.Reconciler.Site().Members {
 		if self := s.cfg.Reconciler.Site().Self; member.ID == self.ID || self.SharesLAN(member.Placement) {
-			sharing = append(sharing, s.cfg.Policies.PolicyMember(*member))
+			sharing = append(sharing, s.enforcingMember(*member))
 		}
 	}
 	warnings := s.mesh().LocalWarnings(local, sharing)

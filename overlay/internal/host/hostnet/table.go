@@ -133,6 +133,22 @@ func (t RouteTable) StaticWithin(p netip.Prefix) iter.Seq[HostRoute] {
 	}
 }
 
+// Through yields the destinations of the routes through an interface, some more than once.
+func (t RouteTable) Through(link string) iter.Seq[netip.Prefix] {
+	return func(yield func(netip.Prefix) bool) {
+		for _, h := range t.byHop {
+			if h.link != link {
+				continue
+			}
+			for p := range h.to.All() {
+				if !yield(p) {
+					return
+				}
+			}
+		}
+	}
+}
+
 // hops yields one route for each combination of interface, next hop and protocol.
 func (t RouteTable) hops() iter.Seq[HostRoute] {
 	return func(yield func(HostRoute) bool) {

@@ -77,6 +77,10 @@ func (l *linter) mayOverlap(a, b Who) bool {
 	if a.Internet || b.Internet || a == (Who{}) || b == (Who{}) {
 		return true
 	}
+	// At a gateway with a host tunnel, the name of a site also matches addresses without a grant.
+	if a.Named() && l.mayBeBehindTunnel(b) || b.Named() && l.mayBeBehindTunnel(a) {
+		return true
+	}
 	first, second := a.addresses(l.Members), b.addresses(l.Members)
 	return len(first) == 0 || len(second) == 0 || len(cidr.Intersect(first, second)) > 0
 }

@@ -53,12 +53,13 @@ func (f *File) Check(ctx context.Context, m Mesh) (warnings []string, _ error) {
 		}
 	}
 	t := tester{
-		file:      f,
-		internet:  m.internet(),
-		steps:     maxSteps,
-		tried:     make(map[int]bool),
-		failed:    make(map[int]error),
-		answering: make(map[int]string),
+		file:       f,
+		internet:   m.internet(),
+		steps:      maxSteps,
+		tried:      make(map[int]bool),
+		failed:     make(map[int]error),
+		answering:  make(map[int]string),
+		translated: make(map[int]error),
 	}
 	t.runAll(ctx, m)
 	if ctx.Err() != nil {
@@ -84,6 +85,10 @@ func (f *File) Check(ctx context.Context, m Mesh) (warnings []string, _ error) {
 		if site := t.answering[test.Line]; site != "" {
 			warnings = append(warnings, fmt.Sprintf("%s:%d: the test does not cover DNS queries, which site %s answers; decide them with: allow|deny from %s to dns:%[3]s", f.Name, test.Line, site, test.From.plain()))
 		}
+		if flow := t.translated[test.Line]; flow != nil && t.failed[test.Line] == nil {
+			warnings = append(warnings, fmt.Sprintf("%s:%d: the test does not cover what the far end of a tunnel translates: %v; "+
+				"unless that source cannot hide %s, deny it by its prefix", f.Name, test.Line, flow, test.From.plain()))
+		}
 		if lint.missesOutbound(test, f.Tests) {
 			warnings = append(warnings, fmt.Sprintf("%s:%d: the test does not cover connections to other organisations; add: test outbound %s", f.Name, test.Line, test.Text))
 		}
@@ -104,6 +109,8 @@ type tester struct {
 	tried     map[int]bool   // the test has matched at least one flow or query
 	failed    map[int]error  // a counterexample
 	answering map[int]string // a site that answers the DNS queries of a source which the test expects to be denied
+	// translated has a counterexample whose source no site has, so that it may be the translated source of the test.
+	translated map[int]error
 }
 
 // testedMember is a member with the tests and the rules that can match it as a source or a destination.
@@ -129,6 +136,9 @@ func (t *tester) runAll(ctx context.Context, m Mesh) {
 	for _, to := range members {
 		if ctx.Err() != nil {
 			return
+		}
+		if to.HostTunnels.exist {
+			t.runTunnels(to.Member)
 		}
 		for _, from := range members {
 			if t.steps < 0 {
@@ -183,7 +193,7 @@ func inboundAt(at func(Member, []Rule, []Member) Filter, to Member, rules []Rule
 
 // runInbound runs the tests for all connections that a gateway filters from one member to a member of this organisation.
 func (t *tester) runInbound(from, to Member, testRules, rules []Rule) {
-	toSite := slices.Concat(filteredPairs(from, to, slices.Concat(to.Prefixes, to.Attached)), to.HostTunnels.pairs(from, to))
+	toSite := filteredPairs(from, to, slices.Concat(to.Prefixes, to.Attached))
 	toAll, toOffered := toSite, toSite
 	if to.isExit() {
 		toAll = slices.Concat(toSite, filteredPairs(from, to, t.internet))

@@ -190,6 +190,9 @@ func Diff(ctx context.Context, before, after State) (changes []meshtypes.Connect
 		t.inChanged = scopeOf(changed, t.before, t.after)
 	}
 	for _, to := range members {
+		if to.before.HostTunnels.exist && to.after.HostTunnels.exist {
+			d.compareTunnels(to, before, after)
+		}
 		hasDomains := len(to.before.Domains)+len(to.after.Domains) > 0
 		for _, from := range members {
 			bothForeign := to.Organisation != after.Organisation && from.Organisation != after.Organisation
@@ -234,23 +237,31 @@ type differ struct {
 // A flow counts as denied in a state that lacks one of its addresses.
 func (d *differ) compare(from, to *transition, before, after Filter) {
 	d.steps -= pairSteps + len(before.Rules) + len(after.Rules)
-	pairs := filteredPairs(from.Member, to.Member, slices.Concat(to.Prefixes, to.Attached, to.Internet, to.public))
-	for _, ends := range slices.Concat(pairs, to.HostTunnels.pairs(from.Member, to.Member)) {
+	for _, ends := range filteredPairs(from.Member, to.Member, slices.Concat(to.Prefixes, to.Attached, to.Internet, to.public)) {
 		source, destination := ends[0], ends[1]
 		routedBefore := !cidr.CoveredBy(source, from.gained) && !cidr.CoveredBy(destination, to.gained)
 		routedAfter := !cidr.CoveredBy(source, from.lost) && !cidr.CoveredBy(destination, to.lost)
-		for _, p := range protocolKinds {
-			// Split the flows by their old verdict, and then each part by its new verdict.
-			before.partition(allFlows(source, destination, p), &d.steps, func(part flowSet, allowedBefore bool) {
-				after.partition(part, &d.steps, func(set flowSet, allowedAfter bool) {
-					passedBefore := allowedBefore && routedBefore
-					passesAfter := allowedAfter && routedAfter
-					if passesAfter != passedBefore {
-						c := meshtypes.ConnectionChange{Allow: passesAfter, From: from.label(from.describe(set.from)), To: to.label(to.describe(set.to))}
-						d.sets[c] = append(d.sets[c], set)
-					}
-				})
-			})
-		}
+		d.split(source, destination, before, after, func(set flowSet, allowedBefore, allowedAfter bool) {
+			passedBefore := allowedBefore && routedBefore
+			passesAfter := allowedAfter && routedAfter
+			if passesAfter != passedBefore {
+				d.add(passesAfter, from.label(from.describe(set.from)), to.label(to.describe(set.to)), set)
+			}
+		})
 	}
+}
+
+// split splits the flows between two prefixes by their old verdict, and then each part by its new verdict.
+func (d *differ) split(source, destination netip.Prefix, before, after Filter, yield func(set flowSet, allowedBefore, allowedAfter bool)) {
+	for _, p := range protocolKinds {
+		before.partition(allFlows(source, destination, p), &d.steps, func(part flowSet, allowedBefore bool) {
+			after.partition(part, &d.steps, func(set flowSet, allowedAfter bool) { yield(set, allowedBefore, allowedAfter) })
+		})
+	}
+}
+
+// add records flows that the change allows or denies.
+func (d *differ) add(allow bool, from, to string, set flowSet) {
+	c := meshtypes.ConnectionChange{Allow: allow, From: from, To: to}
+	d.sets[c] = append(d.sets[c], set)
 }

@@ -16,20 +16,21 @@ import (
 // addresses, and gives each flow of an attached interface the verdict that the flow would get through the overlay.
 // Any other address counts as the gateway's own site, like the clients of a server.
 //
-// A point-to-point tunnel leads to another router, which can translate any source to an address that no site has. So at a
-// gateway with such a tunnel, an allow rule for the own site matches only the addresses that the site is known to have.
-// The tunnel address of that router also meets the deny rules for the router's site. It gets none of that site's allow
-// rules, because the site is recognised by its endpoints, and a gateway can claim any endpoint.
+// A point-to-point tunnel leads to another router, which can forward the packets of any site, and translate their source to
+// an address that no site has. So at a gateway with such a tunnel, that address meets the deny rules for every site, and
+// gets the allow rules for no site.
 
 // HostTunnels is what the ACL needs to know of a gateway that has host tunnels. The zero value describes any other gateway.
 type HostTunnels struct {
 	exist     bool
 	forwarded []netip.Prefix // the attached peers that the mesh forwards for, here and at the site's other gateways
-	ungranted []netip.Prefix // the configured addresses behind the host tunnels that no member has
+	ungranted []netip.Prefix // the far ends, and the known addresses behind the host tunnels that no member has
 	others    []Member       // the gateways of other sites; each has in Prefixes the addresses that are its own
-	// pointToPoint says that a tunnel leads to another router. Only then is own set, which has the addresses of this site.
+	behind    []netip.Prefix // the addresses to which the host tunnels may lead
+	// pointToPoint says that a tunnel leads to another router. Only then are own and unattributed set.
 	pointToPoint bool
-	own          []netip.Prefix
+	own          []netip.Prefix // the addresses of this site
+	unattributed []netip.Prefix // the addresses that no site has, and that are on no other link of the host
 	// translated maps the tunnel address of an attached router to the source that the router has at other sites.
 	translated map[netip.Addr]netip.Addr
 }
@@ -41,7 +42,7 @@ func HostTunnelsOf(m *site.Model, others []Member, connected []netip.Prefix) Hos
 	if len(behind) == 0 {
 		return HostTunnels{}
 	}
-	t := HostTunnels{exist: true, translated: make(map[netip.Addr]netip.Addr)}
+	t := HostTunnels{exist: true, behind: behind, translated: make(map[netip.Addr]netip.Addr)}
 	local := slices.Concat(forwarded, m.Self.Granted, m.Map.Behind(m.Self.Granted))
 	for _, other := range m.Others {
 		forwarded = append(forwarded, cidr.Without(other.Connected(), behind)...)
@@ -56,8 +57,10 @@ func HostTunnelsOf(m *site.Model, others []Member, connected []netip.Prefix) Hos
 		own = append(own, cidr.Host(p.Addr()))
 	}
 	t.others = withOwnAddresses(others, local)
+	ofOthers := addressesOf(Who{}, t.others)
+	var farEnds []netip.Prefix
 	for _, a := range m.Attachments {
-		behind = append(behind, a.FarEnd()...)
+		farEnds = append(farEnds, a.FarEnd()...)
 		for _, addr := range a.Local {
 			own = append(own, cidr.Host(addr))
 		}
@@ -73,9 +76,15 @@ func HostTunnelsOf(m *site.Model, others []Member, connected []netip.Prefix) Hos
 				own = append(own, cidr.Host(member.Overlay))
 			}
 		}
-		t.own = cidr.Difference(cidr.Normalize(own), slices.Concat(addressesOf(Who{}, t.others), farEndsOf(t.others)))
+		t.own = cidr.Difference(cidr.Normalize(own), slices.Concat(ofOthers, farEnds))
+		// The host sends no reply into a tunnel for an address on another link. Every link has the link-local addresses.
+		onLink := slices.DeleteFunc(local, func(p netip.Prefix) bool { return p.Addr().IsLinkLocalUnicast() })
+		onLink = cidr.Difference(cidr.Normalize(onLink), farEnds)
+		t.unattributed = cidr.Difference(everywhere, slices.Concat(t.own, ofOthers, onLink))
+		t.behind = everywhere
 	}
-	t.ungranted = cidr.Difference(cidr.Normalize(behind), slices.Concat(m.Self.Granted, addressesOf(Who{}, t.others)))
+	withoutGrant := cidr.Difference(cidr.Normalize(behind), m.Self.Granted)
+	t.ungranted = cidr.Difference(cidr.Normalize(slices.Concat(withoutGrant, farEnds)), ofOthers)
 	for _, a := range m.Attachments {
 		for peer, source := range a.PeerSources {
 			if !cidr.CoveredBy(cidr.Host(peer), m.Self.Announced) {
@@ -149,41 +158,50 @@ func (t HostTunnels) appendWithin(within []Rule, r Rule) []Rule {
 	return within
 }
 
-// pairs returns the pairs {source, destination} between a member and the addresses behind its own host tunnels that no
-// member has. It returns none for two different members.
-func (t HostTunnels) pairs(from, to Member) (ends [][2]netip.Prefix) {
-	if from.Overlay != to.Overlay {
-		return nil
-	}
-	for _, p := range t.ungranted {
-		for _, q := range slices.Concat(to.Prefixes, t.ungranted) {
-			if p.Addr().Is4() != q.Addr().Is4() {
-				continue
-			}
-			ends = append(ends, [2]netip.Prefix{p, q})
-			if !slices.Contains(t.ungranted, q) {
-				ends = append(ends, [2]netip.Prefix{q, p})
-			}
-		}
-	}
-	return ends
-}
-
 // otherSites is the key in Targets of Filter.BesideMesh for all addresses of other sites. No real site can have this name.
 var otherSites = Who{Site: "/others"}
+
+// GatewayFilter makes the filter that the gateway self enforces, with BesideMesh. The reconciler, the answer for one flow,
+// the tests and the plan all get their verdicts on host tunnels from it. BesideMeshAt explains rules and signed.
+func GatewayFilter(self Member, rules, signed []Rule, senders []Member) Filter {
+	filter := EnforcedAt(self, rules, senders)
+	filter.BesideMesh = BesideMeshAt(self, rules, signed)
+	return filter
+}
 
 // BesideMeshAt makes Filter.BesideMesh of the gateway self. rules are all rules of that gateway, and signed those of them
 // that every gateway of the organisation has. The result is nil without host tunnels or other sites, and if nothing is denied.
 func BesideMeshAt(self Member, rules, signed []Rule) *Filter {
-	t := self.HostTunnels
-	all := addressesOf(Who{}, t.others)
+	all := addressesOf(Who{}, self.HostTunnels.others)
 	if len(all) == 0 {
 		return nil
 	}
-	b := besideMeshBuilder{
-		self: self, keys: make(map[destinationKey]Who),
-		filter: Filter{Groups: make(map[Who][]netip.Prefix), Targets: map[Who][]netip.Prefix{otherSites: all}},
+	b := newBesideMeshBuilder(self)
+	b.addToOtherSites(rules, signed)
+	b.filter.Targets[otherSites] = all
+	b.filter.Rules = append(b.filter.Rules, Rule{Allow: true, To: otherSites})
+	b.addToThisSite(withExitRules(self, rules))
+	if !b.filter.Denies() {
+		return nil
 	}
+	return &b.filter
+}
+
+// besideMeshBuilder collects the rules of Filter.BesideMesh.
+type besideMeshBuilder struct {
+	self   Member
+	filter Filter
+	keys   map[destinationKey]Who // the key in Targets of each destination at other sites
+}
+
+func newBesideMeshBuilder(self Member) *besideMeshBuilder {
+	filter := Filter{Groups: make(map[Who][]netip.Prefix), Targets: make(map[Who][]netip.Prefix)}
+	return &besideMeshBuilder{self: self, filter: filter, keys: make(map[destinationKey]Who)}
+}
+
+// addToOtherSites adds the rules for the flows that end at other sites.
+func (b *besideMeshBuilder) addToOtherSites(rules, signed []Rule) {
+	self, t := b.self, b.self.HostTunnels
 	// A flow to a site of this organisation meets the signed rules there, and a flow to another organisation the outbound rules.
 	isForeign := func(m Member) bool { return m.Organisation != self.Organisation }
 	own := slices.DeleteFunc(slices.Clone(t.others), isForeign)
@@ -198,10 +216,12 @@ func BesideMeshAt(self Member, rules, signed []Rule) *Filter {
 			b.addTowards(foreign, r)
 		}
 	}
-	b.filter.Rules = append(b.filter.Rules, Rule{Allow: true, To: otherSites})
+}
 
-	// The remaining flows end at this site.
-	here := At(self, withExitRules(self, rules), t.others)
+// addToThisSite adds the rules for the remaining flows, which end at this site.
+func (b *besideMeshBuilder) addToThisSite(rules []Rule) {
+	t := b.self.HostTunnels
+	here := At(b.self, rules, t.others)
 	for _, r := range here.Rules {
 		if targets, isGroup := here.Targets[r.To]; isGroup {
 			b.filter.Targets[r.To] = targets
@@ -210,17 +230,6 @@ func BesideMeshAt(self Member, rules, signed []Rule) *Filter {
 			b.filter.Rules = t.appendWithin(b.filter.Rules, r)
 		}
 	}
-	if !b.filter.Denies() {
-		return nil
-	}
-	return &b.filter
-}
-
-// besideMeshBuilder collects the rules of Filter.BesideMesh.
-type besideMeshBuilder struct {
-	self   Member
-	filter Filter
-	keys   map[destinationKey]Who // the key in Targets of each destination at other sites
 }
 
 type destinationKey struct {
@@ -269,9 +278,9 @@ func (b *besideMeshBuilder) resolveSource(r *Rule) bool {
 	includes := func(m Member) bool { return m.is(w) && m.holds(w.Holder) }
 	if !includes(b.self) {
 		b.filter.Groups[w] = addressesOf(w, t.others)
-		if byName && !r.Allow {
-			included := slices.DeleteFunc(slices.Clone(t.others), func(m Member) bool { return !includes(m) })
-			b.filter.Groups[w] = cidr.Normalize(slices.Concat(b.filter.Groups[w], farEndsOf(included)))
+		deniesNetwork := byName && !r.Allow && slices.ContainsFunc(t.others, includes) // a laptop is behind no router
+		if deniesNetwork {
+			b.filter.Groups[w] = cidr.Normalize(slices.Concat(b.filter.Groups[w], t.unattributed))
 		}
 		return len(b.filter.Groups[w]) > 0
 	}
@@ -281,7 +290,7 @@ func (b *besideMeshBuilder) resolveSource(r *Rule) bool {
 	}
 	notIncluded := slices.DeleteFunc(slices.Clone(t.others), includes)
 	excluded := addressesOf(Who{Prefix: w.Prefix}, notIncluded)
-	if w.allowing {
+	if w.allowing { // the default verdict allows this organisation, and must not cut off the routers that are outside the mesh
 		excluded = append(excluded, farEndsOf(notIncluded)...)
 	}
 	if len(excluded) == 0 {

@@ -181,3 +181,92 @@ func TestRulesForThisSiteAndOrganisationAtATunnelInPlace(t *testing.T) {
 		}
 	}
 }
+
+// withRouter gives the first member of a mesh a point-to-point tunnel to 10.255.0.2, and the second LAN 192.168.7.0/24.
+func withRouter(mesh Mesh) Mesh {
+	near := netip.MustParsePrefix("10.255.0.1/32")
+	tunnel := &site.HostTunnel{Addresses: []netip.Prefix{near}, Peer: netip.MustParseAddr("10.255.0.2"), PointToPoint: true}
+	attachments := []site.Attachment{{Local: []netip.Addr{near.Addr()}, HostTunnel: tunnel}}
+	m := &site.Model{Self: site.Member{Granted: mesh.Members[0].Granted}, Attachments: attachments}
+	others := slices.Clone(mesh.Members[1:])
+	for i := range others {
+		others[i].Prefixes = others[i].Granted
+	}
+	mesh.Members[0].HostTunnels = HostTunnelsOf(m, others, []netip.Prefix{near, netip.MustParsePrefix("192.168.7.1/24")})
+	return mesh
+}
+
+func TestTestLinesGiveTheFarEndTheVerdictOfTheFilter(t *testing.T) {
+	const denyLima, allowRouter = "deny from site:lima to any\n", "allow from 10.255.0.2 to any\n"
+	for _, tt := range []struct{ acl, failure, warning string }{
+		{denyLima + "test allow from 10.255.0.2 to site:zurich", "line 1 denies tcp from 10.255.0.2 to 10.1.0.0", ""},
+		{denyLima + "test deny from 10.255.0.2 to site:zurich", "", ""},
+		{denyLima + "test deny from site:lima to site:zurich", "", ""},
+		{denyLima + "test allow from site:zurich to site:zurich", "", ""},
+		{denyLima + "test allow from 10.255.0.2 to site:lima", "line 1 denies tcp from 10.255.0.2 to 10.2.0.0", ""},
+		{"allow from site:zurich to any\ndeny from any to any\ntest deny from 10.255.0.2 to site:lima", "", ""},
+		{allowRouter + "deny from any to any\ntest deny from any to site:lima", "line 1 allows tcp from 10.255.0.2 to 10.2.0.0", ""},
+		{allowRouter + denyLima + "test deny from site:lima to site:zurich", "", "line 1 allows tcp from 10.255.0.2 to 10.1.0.0"},
+	} {
+		warnings, err := mustParse(t, tt.acl).Check(t.Context(), withRouter(newMesh()))
+		if (err != nil) != (tt.failure != "") || !strings.Contains(fmt.Sprint(err), tt.failure) {
+			t.Errorf("%s: got the error %v, want %q", tt.acl, err, tt.failure)
+		}
+		warnings = slices.DeleteFunc(warnings, func(w string) bool { return !strings.Contains(w, "tunnel") && !strings.Contains(w, "not run") })
+		if (len(warnings) > 0) != (tt.warning != "") || !strings.Contains(fmt.Sprint(warnings), tt.warning) {
+			t.Errorf("%s: got the warnings %q, want %q", tt.acl, warnings, tt.warning)
+		}
+	}
+}
+
+func TestPlanListsWhatTheFarEndLoses(t *testing.T) {
+	mesh := withRouter(newMesh())
+	rules := mustParse(t, "deny from site:lima to 10.1.0.0/25 tcp 22").Rules
+	changes, _ := Diff(t.Context(), State{Mesh: mesh}, State{Mesh: mesh, Rules: rules})
+	var got []string
+	for _, c := range changes {
+		got = append(got, fmt.Sprint(c.Allow, " ", c.From, " to ", c.To))
+	}
+	want := []string{"false lima (10.2.0.0/24) to zurich (10.1.0.0/25)", "false zurich (10.255.0.2/32) to zurich (10.1.0.0/25)"}
+	if !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
+func TestTestLinesCoverTheNetworksThatARoutingDaemonHasLearnt(t *testing.T) {
+	for _, networks := range []int{1, 2000} {
+		var routed []netip.Prefix
+		for i := range networks {
+			routed = append(routed, netip.MustParsePrefix(fmt.Sprintf("172.%d.%d.0/24", 16+i/128, i%128*2)))
+		}
+		mesh := withRouter(newMesh())
+		mesh.Members[0].HostTunnels = mesh.Members[0].HostTunnels.WithRoutes(routed)
+		f := mustParse(t, "allow from 172.16.0.0/24 to any\ndeny from any to any\ntest deny from any to site:zurich")
+		if _, err := f.Check(t.Context(), mesh); err == nil || !strings.Contains(err.Error(), "line 1 allows tcp from 172.16.0.0") {
+			t.Errorf("%d networks: got %v, want a failed test", networks, err)
+		}
+	}
+}
+
+func TestDenyRuleForASiteSparesTheOtherLinksOfTheHost(t *testing.T) {
+	rules := mustParse(t, "deny from site:lima to any").Rules
+	filter := GatewayFilter(withRouter(newMesh()).Members[0], rules, rules, nil).Inside()
+	for from, allowed := range map[string]bool{"192.168.7.5": true, "10.255.0.1": true, "192.168.8.5": false, "10.255.0.2": false} {
+		if got := filter.Admits(ssh(from, "10.1.0.5")); got != allowed {
+			t.Errorf("from %s: got %v", from, got)
+		}
+	}
+}
+
+func TestRulesForTunnelAddressesAreNeitherRefusedNorCalledIneffective(t *testing.T) {
+	f := mustParse(t, "allow from 10.255.0.0/16 to 10.255.0.0/16\nallow from 10.255.0.0/16 to 224.0.0.0/24\n"+
+		"allow from 10.255.0.0/16 to site:zurich tcp 179\ndeny from site:lima to site:zurich")
+	mesh := newMesh()
+	if len(mesh.Warnings(f.Rules)) == 0 {
+		t.Error("a mesh without a tunnel gets no warning")
+	}
+	mesh.Members[0].HasHostTunnel = true
+	if err, warnings := f.CheckAllowRules(mesh), mesh.Warnings(f.Rules); err != nil || len(warnings) > 0 {
+		t.Errorf("got %v, and the warnings %v", err, warnings)
+	}
+}

@@ -21,15 +21,16 @@ type Member struct {
 	Internet           []netip.Prefix  // only for a peer: the destinations for which that peer is the exit
 	Key                string          // tells a member of an address pool from later owners of its address; site.Member.PoolKey
 	HostTunnels        HostTunnels     // only for the gateway that applies a filter, because records do not show host tunnels
-	FarEnds            []netip.Prefix  // only in HostTunnels: the tunnel addresses of the routers that may be at the member's site
+	FarEnds            []netip.Prefix  // only in HostTunnels: the tunnel addresses of routers that may be at this member of another organisation
 	Closed             ClosedAtExit    // counts only if the member is an exit
 
 	// The following fields are for Check and Diff.
 
-	Gateway   string // the name of the member; empty for a pool without members
-	Announced []netip.Prefix
-	Domains   []string
-	Default   []Rule // the rules that the member applies after those of the file
+	Gateway       string // the name of the member; empty for a pool without members
+	HasHostTunnel bool   // its record says that it has a host tunnel; see linter.mayBeBehindTunnel
+	Announced     []netip.Prefix
+	Domains       []string
+	Default       []Rule // the rules that the member applies after those of the file
 }
 
 // isExit reports whether the member forwards the traffic of other sites to the internet.

@@ -50,7 +50,7 @@ func (c classifier) class(m Member) string {
 		return "absent"
 	}
 	unique := fmt.Sprint(m.Site, " ", m.Overlay) // a class that has only this member
-	if m.isExit() || len(m.Attached)+len(m.Clients)+len(m.Domains) > 0 {
+	if m.isExit() || m.HostTunnels.exist || len(m.Attached)+len(m.Clients)+len(m.Domains) > 0 {
 		return unique
 	}
 	var b strings.Builder
@@ -151,7 +151,7 @@ type scope struct{ from, to ruleSet }
 func scopeOf(rules []Rule, states ...Member) scope {
 	s := scope{newRuleSet(len(rules)), newRuleSet(len(rules))}
 	for _, m := range states {
-		addresses := slices.Concat(m.Prefixes, m.Granted, m.Attached, m.HostTunnels.ungranted)
+		addresses := slices.Concat(m.Prefixes, m.Granted, m.Attached)
 		mayBe := func(w Who) bool {
 			// An end without a site matches any site. An exit may have any address of the internet behind it.
 			hasSite := w.Certificate != "" || cmp.Or(w.Site, m.Site) == m.Site

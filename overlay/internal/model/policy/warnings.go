@@ -65,6 +65,7 @@ func (m Mesh) LocalWarnings(rules []Rule, sharing []Member) map[int]string {
 		}
 		switch {
 		case warnings[i] != "" || r.To.DNS || r.namesCertificate(): // the checks below do not apply
+		case self.HostTunnels.exist: // the gateway also filters what its tunnels carry within the site and to other sites
 		case r.Outbound && !isBehindSelf(r.From):
 			warnings[i] = fmt.Sprintf("no connection from %s leaves through this gateway; put the rule into the signed policy", r.From.plain())
 		case r.Outbound: // the remaining checks are for inbound rules
@@ -100,6 +101,7 @@ type linter struct {
 	addresses            map[Who][]netip.Prefix // the addresses of each organisation and site
 	own, foreign         []netip.Prefix         // the addresses of this organisation, and those of all other organisations
 	ownExit, foreignExit bool                   // whether this organisation has an exit, and whether any other organisation has
+	ownTunnel            bool                   // a gateway of this organisation has a host tunnel
 }
 
 func newLinter(m Mesh) *linter {
@@ -111,6 +113,7 @@ func newLinter(m Mesh) *linter {
 		if s.Organisation == m.Organisation {
 			l.own = append(l.own, s.Prefixes...)
 			l.ownExit = l.ownExit || s.isExit()
+			l.ownTunnel = l.ownTunnel || s.HasHostTunnel
 		} else {
 			l.foreign = append(l.foreign, s.Prefixes...)
 			l.foreignExit = l.foreignExit || s.isExit()
@@ -149,7 +152,7 @@ func (l *linter) checkInbound(r Rule) string {
 		return fmt.Sprintf("this organisation has no site %s now", to.Site)
 	case to.Internet && !l.ownExit:
 		return `this organisation has no exit now; for the exit of another organisation, write "outbound" before the rule`
-	case to.Prefix.IsValid() && !mayUseExit && !l.isOwn(to):
+	case to.Prefix.IsValid() && !mayUseExit && !l.isOwn(to) && !l.mayBeBehindTunnel(to):
 		return fmt.Sprintf("this organisation is granted no address in %v now, and only outbound rules filter connections to other organisations", to.Prefix)
 	}
 	return ""
@@ -163,7 +166,7 @@ func (l *linter) checkOutbound(r Rule) string {
 	to := r.To
 	mayUseExit := l.foreignExit && !to.Prefix.Addr().IsPrivate()
 	switch {
-	case r.From != Who{} && !l.isOwn(r.From):
+	case r.From != Who{} && !l.isOwn(r.From) && !l.mayBeBehindTunnel(r.From):
 		return fmt.Sprintf("the source of an outbound rule must be of this organisation, and %s is not", r.From.plain())
 	case to.Internet && !l.foreignExit, // no other organisation has an exit
 		to.Named() && cmp.Or(to.Organisation, l.Owner(to.Site)) == l.Organisation,                 // the name is of this organisation
@@ -206,6 +209,14 @@ func (l *linter) isOwn(w Who) bool {
 		return cmp.Or(w.Organisation, l.Organisation) == l.Organisation && l.addresses[Who{Organisation: l.Organisation, Site: w.Site}] != nil
 	}
 	return slices.ContainsFunc(l.own, w.Prefix.Overlaps)
+}
+
+// mayBeBehindTunnel reports whether a prefix may have addresses behind a host tunnel of this organisation, which need no grant.
+func (l *linter) mayBeBehindTunnel(w Who) bool { return l.ownTunnel && l.lacksGrant(w) }
+
+// lacksGrant reports whether w is a prefix with addresses that no member has.
+func (l *linter) lacksGrant(w Who) bool {
+	return w.Prefix.IsValid() && len(cidr.Subtract(w.Prefix, slices.Concat(l.own, l.foreign))) > 0
 }
 
 // covers reports whether the end outer matches everything that the end inner matches. It may err towards false.

@@ -30,6 +30,7 @@ const (
 	HasLocalRules   Capabilities = 1 << 47 // has any local rule
 	KeepsDefaults04 Capabilities = 1 << 51 // only in a stored record of 0.6.0: the gateway had the defaults of 0.4.0
 	AcceptsAES      Capabilities = 1 << 60 // accepts transport messages under AES-256-GCM, in the run that Record.Boot names
+	HasHostTunnel   Capabilities = 1 << 61 // has an OpenVPN server or tunnel in place, whose addresses need no grant
 )
 
 // The state, which changes while a gateway runs.

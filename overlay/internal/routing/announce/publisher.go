@@ -100,6 +100,7 @@ type Publisher struct {
 	cfg        Config
 	standalone atomic.Bool   // see SetStandalone
 	exit       atomic.Uint64 // see SetExit
+	hostTunnel atomic.Bool   // see SetHostTunnel
 
 	publishing sync.Mutex // held from taking a sequence number until the registry has the record
 

@@ -25,6 +25,13 @@ func (p *Publisher) SetExit(families record.Capabilities) {
 	}
 }
 
+// SetHostTunnel sets record.HasHostTunnel.
+func (p *Publisher) SetHostTunnel(has bool) {
+	if p.hostTunnel.Swap(has) != has {
+		p.Trigger()
+	}
+}
+
 // SetAttached replaces the prefixes of the attached peers, and the LAN addresses through which the other gateways of the
 // site reach those peers. It returns how many prefixes the record omits; disconnected prefixes are omitted first.
 func (p *Publisher) SetAttached(list []record.Attached, nextHops []netip.Addr) (omitted int) {
@@ -67,6 +74,9 @@ func (p *Publisher) SetClients(list []record.Client) {
 func (p *Publisher) draftSite(r *record.Record) {
 	if p.Standalone() {
 		r.Capabilities |= record.Standalone
+	}
+	if p.hostTunnel.Load() {
+		r.Capabilities |= record.HasHostTunnel
 	}
 	r.Capabilities |= record.Capabilities(p.exit.Load())
 	granted := r.Chain.Certificate.Prefixes() // may have shrunk since SetAttached

@@ -74,8 +74,12 @@ func TestFarEndOfATunnelDoesNotCountAsThisSite(t *testing.T) {
 		{"deny from site:three to site:one", unknown, far, lan, false},
 		{"deny from site:three to site:one", unlisted, far, lan, false},
 		{"deny from site:three to any", atThree, near, far, true},
-		{"deny from site:three to site:one", elsewhere, far, lan, true},
-		{"deny from site:two to site:one", atThree, far, lan, true},
+		{"deny from site:three to site:one", elsewhere, far, lan, false},
+		{"deny from site:two to site:one", atThree, far, lan, false}, // the router may forward and translate the packets of site two
+		{"deny from site:three to site:one", atThree, secondLAN, lan, false},
+		{"deny from site:three to site:one", atThree, "10.2.0.5", lan, true},
+		{"deny from site:laptops to site:one", atThree, far, lan, true}, // no network has that name
+		{"allow from 10.255.0.0/24 to any\ndeny from site:three to any", elsewhere, far, lan, true},
 	} {
 		f := newFixture(t)
 		f.Add(f.CA.Gateway("gw-three", "three", "10.3.0.0/16").Record(func(r *record.Record) {

@@ -4,6 +4,7 @@ import (
 	"net/netip"
 	"slices"
 
+	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/engine"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
@@ -17,6 +18,7 @@ func (c *Reconciler) hostTunnelsOf(in engine.Inputs, m *site.Model) policy.HostT
 	if _, behind := m.AttachedSources(); len(behind) == 0 {
 		return policy.HostTunnels{}
 	}
+	own := c.cfg.Policies.PolicyMember(m.Self).Organisation
 	var others []policy.Member
 	for _, a := range in.Announcements {
 		// A standalone member has no network, so only the overlay leads there.
@@ -28,8 +30,9 @@ func (c *Reconciler) hostTunnelsOf(in engine.Inputs, m *site.Model) policy.HostT
 		for _, g := range a.Grants {
 			other.Prefixes = in.Imports.AppendAccepted(other.Prefixes, a.Org, g.Prefix)
 		}
+		isForeign := other.Organisation != own
 		for _, tunnel := range m.Attachments {
-			if far := tunnel.FarEnd(); len(far) > 0 && c.mayLeadTo(tunnel, a, other.Prefixes) {
+			if far := tunnel.FarEnd(); isForeign && len(far) > 0 && c.mayLeadTo(tunnel, a, other.Prefixes) {
 				other.FarEnds = append(other.FarEnds, far...)
 			}
 		}
@@ -43,11 +46,22 @@ func (c *Reconciler) hostTunnelsOf(in engine.Inputs, m *site.Model) policy.HostT
 			}
 		}
 	}
-	return policy.HostTunnelsOf(m, others, connected)
+	return policy.HostTunnelsOf(m, others, connected).WithRoutes(routedToFarEnds(m, c.cfg.Host.Facts()))
+}
+
+// routedToFarEnds returns the prefixes that the host routes through point-to-point tunnels, such as those that OSPF has learnt.
+func routedToFarEnds(m *site.Model, facts hostnet.Facts) (routed []netip.Prefix) {
+	for _, a := range m.Attachments {
+		if a.HostTunnel != nil && a.HostTunnel.PointToPoint {
+			routed = slices.AppendSeq(routed, facts.Routes.Through(a.Interface))
+		}
+	}
+	return routed
 }
 
 // mayLeadTo reports whether the router at the far end of a point-to-point tunnel may be at the site of a gateway with
-// the given prefixes. Until that router's outer address is known, it may be at any site.
+// the given prefixes. Until that router's outer address is known, it may be at any site. A gateway can claim any endpoint,
+// so the answer serves only to withhold the allow rules for this organisation.
 //
 // The routes through the tunnel may be in transit, so they decide only for a gateway that publishes no endpoint.
 func (c *Reconciler) mayLeadTo(tunnel site.Attachment, a engine.Announcement, prefixes []netip.Prefix) bool {

@@ -90,6 +90,7 @@ func (c *Reconciler) publishSite(m *site.Model) {
 		attached = slices.DeleteFunc(slices.Clone(attached), func(a record.Attached) bool { return a.Prefix.IsSingleIP() })
 		nextHops = nil
 	}
+	c.cfg.Publisher.SetHostTunnel(slices.ContainsFunc(m.Attachments, func(a site.Attachment) bool { return a.HostTunnel != nil }))
 	omitted := c.cfg.Publisher.SetAttached(attached, nextHops)
 	if omitted > 0 && len(m.Redundant()) > 0 {
 		found = append(found, finding.Finding{
