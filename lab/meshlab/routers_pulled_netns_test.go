@@ -159,3 +159,42 @@ func TestRoutersDropTheRoutesOfADeadClientEnd(t *testing.T) {
 	await("vtun1", inFile, "fd99::1")
 	await("eth0", pushed)
 }
+
+// With up-delay, the routes of the file wait for the peer, as those of a client do.
+func TestRoutersDelayTheInterfaceAsOpenVPNDoes(t *testing.T) {
+	t.Parallel()
+	w := newPushingServer(t)
+	w.systemctl(2, "disable", "openvpn@vtun1")
+	w.shell(2, "sed -i '/^persist-tun/d; s/^client$/tls-client/; $a up-delay\\nroute 172.16.2.0 255.255.255.0' etc/openvpn/vtun1.conf")
+	follow := func() {
+		t.Helper()
+		mustPrint(t, w.Lab, "gw2", "dev eth0", "ip route get 172.16.2.1")
+		w.systemctl(1, "enable", "openvpn@vtun2")
+		mustPrint(t, w.Lab, "gw2", "dev vtun1", "ip route get 172.16.2.1")
+		w.systemctl(1, "disable", "openvpn@vtun2")
+		mustPrint(t, w.Lab, "gw2", "dev eth0", "ip route get 172.16.2.1")
+	}
+	w.systemctl(1, "disable", "openvpn@vtun2")
+	w.systemctl(2, "enable", "openvpn@vtun1")
+	follow()
+	w.replaceClient()
+	mustPrint(t, w.Lab, "gw2", "10.255.12.2", "ip address show vtun1")
+	follow()
+}
+
+func TestRoutersKeepTheirOwnRoutesAcrossAReload(t *testing.T) {
+	t.Parallel()
+	w := newPushingServer(t)
+	w.shell(2, "echo route 172.16.2.0 255.255.255.0 >>etc/openvpn/vtun1.conf")
+	w.replaceClient()
+	const ofHost, removed, added = "172.16.1.1", "172.16.2.1", "172.16.3.1"
+	mustPrint(t, w.Lab, "gw2", "dev vtun1", "ip route get "+removed)
+	w.shell(2, "ip route add %s dev vtun1", ofHost)
+
+	w.shell(2, "sed -i 's/172.16.2.0/172.16.3.0/; $a tun-mtu 1400' etc/openvpn/vtun1.conf && %s reload", w.Program())
+	mustPrint(t, w.Lab, "gw2", "dev vtun1", "ip route get "+added)
+	mustPrint(t, w.Lab, "gw2", "dev eth0", "ip route get "+removed)
+	mustPrint(t, w.Lab, "gw2", "mtu 1400", "ip link show vtun1")
+	mustPrint(t, w.Lab, "h2", " 0% packet loss", "ping -c 1 -W 1 192.168.1.2")
+	mustPrint(t, w.Lab, "gw2", "dev vtun1", "ip route get "+ofHost)
+}

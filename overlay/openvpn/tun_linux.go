@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net"
 	"os"
+	"syscall"
 
 	"golang.org/x/sys/unix"
 	"golang.zx2c4.com/wireguard/tun"
@@ -18,6 +19,7 @@ import (
 // coalesces them.
 type TUN struct {
 	dev  *tunif.Packets
+	raw  syscall.RawConn
 	name string
 }
 
@@ -55,19 +57,46 @@ func OpenTUN(name string, mtu int) (*TUN, error) {
 	if err := createTUN(fd, name); err != nil {
 		return fail(errors.Join(err, unix.Close(fd)))
 	}
+	t, err := newTUN(fd, mtu)
+	if err != nil {
+		return fail(err)
+	}
+	return t, nil
+}
+
+// newTUN takes over the descriptor of an interface, and sets its MTU.
+func newTUN(fd, mtu int) (*TUN, error) {
 	// Link up and down events are not needed here.
 	dev, given, err := tun.CreateUnmonitoredTUNFromFD(fd)
 	if err != nil {
-		return fail(err) // an os.File owns the descriptor, so it is not closed here
+		return nil, err // an os.File owns the descriptor, so it is not closed here
 	}
 	if err := setMTU(given, mtu); err != nil {
-		return fail(errors.Join(err, dev.Close()))
+		return nil, errors.Join(err, dev.Close())
 	}
 	packets, err := tunif.NewPackets(dev)
 	if err != nil {
-		return fail(errors.Join(err, dev.Close()))
+		return nil, errors.Join(err, dev.Close())
 	}
-	return &TUN{dev: packets, name: given}, nil
+	return &TUN{dev: packets, raw: tunif.RawConn(dev), name: given}, nil
+}
+
+// Reopen returns a further Device for the same interface, and sets the MTU of that interface. The interface keeps its
+// addresses and routes until all its Devices are closed, so a new endpoint can follow one that has ended.
+func (t *TUN) Reopen(mtu int) (Device, error) {
+	var fd int
+	var err error
+	if closed := t.raw.Control(func(old uintptr) { fd, err = unix.FcntlInt(old, unix.F_DUPFD_CLOEXEC, 0) }); closed != nil {
+		err = closed
+	}
+	var next *TUN
+	if err == nil {
+		next, err = newTUN(fd, mtu)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("reopen tun %s: %w", t.name, err)
+	}
+	return next, nil
 }
 
 // createTUN makes the interface. IFF_VNET_HDR lets the kernel hand over many
@@ -131,6 +160,6 @@ func (t *TUN) WritePackets(packets [][]byte) error {
 	return nil
 }
 
-// Close removes the interface and makes a blocked ReadPackets return. It is
-// idempotent.
+// Close removes the interface, unless [TUN.Reopen] has made another Device for it, and makes a blocked ReadPackets return.
+// It is idempotent.
 func (t *TUN) Close() error { return t.dev.Close() }

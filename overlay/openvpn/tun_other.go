@@ -22,3 +22,6 @@ func (t *TUN) Name() string { return "" }
 
 // Refused returns how many packets of the peer the kernel did not take.
 func (t *TUN) Refused() uint64 { return 0 }
+
+// Reopen returns errors.ErrUnsupported.
+func (t *TUN) Reopen(int) (Device, error) { return nil, errors.ErrUnsupported }

@@ -64,13 +64,15 @@ type Set struct {
 	// prefixes are the prefixes of all configured attachments, which servers push to their clients.
 	prefixes atomic.Pointer[[]netip.Prefix]
 
-	nextUpdate atomic.Pointer[update] // the next pass of follow, which has not read the attachments yet; never nil
+	handovers  atomic.Pointer[handovers] // the interfaces that the running Apply holds; never nil
+	nextUpdate atomic.Pointer[update]    // the next pass of follow, which has not read the attachments yet; never nil
 
-	changing chan struct{} // a semaphore of capacity 1, whose holder may change the fields below
-	closed   bool
-	ready    bool     // Apply has succeeded at least once
-	want     Desired  // the state that the links were last started for
-	applied  struct { // what was last applied to the mesh
+	changing  chan struct{} // a semaphore of capacity 1, whose holder may change the fields below
+	closed    bool
+	ready     bool              // Apply has succeeded at least once
+	revisions map[string]uint64 // core.HostTunnel.Revision, by the name of the entry
+	want      Desired           // the state that the links were last started for
+	applied   struct {          // what was last applied to the mesh
 		routes      []core.Route
 		attachments []core.Attachment
 		prefixes    []netip.Prefix
@@ -148,6 +150,8 @@ func New(cfg Config) *Set {
 	s.links.Store(new([]link))
 	s.excluded.Store(new([]Status))
 	s.prefixes.Store(new([]netip.Prefix))
+	s.handovers.Store(new(handovers))
+	s.revisions = make(map[string]uint64)
 	s.nextUpdate.Store(newUpdate())
 	s.loadLastPaths()
 	s.wg.Go(func() { s.follow(ctx) }) // ends with Close
@@ -198,8 +202,11 @@ func (s *Set) Apply(ctx context.Context, want Desired) error {
 	if err != nil {
 		return err
 	}
-	// The prefixes of the links that will stop are withdrawn while their interfaces still exist.
-	if err := s.announce(ctx, want, kept, granted); err != nil {
+	replaced, release := s.holdInterfaces(gone, added)
+	defer release()
+	// The prefixes of the links that will stop are withdrawn while their interfaces still exist. An interface that stays
+	// remains attached, so that the ACL applies to it throughout.
+	if err := s.announce(ctx, want, slices.Concat(kept, replaced), granted); err != nil {
 		undo()
 		return errors.Join(err, s.rollBack(ctx, before, granted))
 	}
@@ -219,6 +226,9 @@ func (s *Set) Apply(ctx context.Context, want Desired) error {
 	s.excluded.Store(&excluded)
 	s.want = want
 	s.ready = true
+	for _, l := range replaced {
+		s.revisions[l.spec().openVPN.Name]++
+	}
 	return s.announce(ctx, want, running, granted)
 }
 
@@ -291,6 +301,10 @@ func (s *Set) collectAttachments(links []link, base []core.Route, granted []neti
 		a, behind, open := l.attachment()
 		if !open {
 			continue
+		}
+		if a.HostTunnel != nil {
+			a.HostTunnel = new(*a.HostTunnel)
+			a.HostTunnel.Revision = s.revisions[l.spec().openVPN.Name]
 		}
 		for _, r := range behind {
 			if !within(r.Prefix, granted) { // a renewal of the certificate has reduced the grant

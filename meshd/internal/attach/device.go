@@ -15,7 +15,7 @@ type shapedDevice struct {
 
 // openDevice makes the interface of an OpenVPN entry.
 func (s *Set) openDevice(o *conf.OpenVPN) (*shapedDevice, error) {
-	d, err := s.cfg.Device(o.Device, o.Tunnel.MTU)
+	d, err := s.createDevice(o)
 	if err != nil {
 		return nil, err
 	}

@@ -33,19 +33,32 @@ type router struct {
 	endpoint        *openvpn.Endpoint // nil while no endpoint can be opened
 	filter          *filter           // the source filter of endpoint; a tunnel in place does not use it
 	device          string            // the name of the interface
-	pulled          serverconf.Pulled // what the peer of a tunnel in place has pushed; a refused option fails the tunnel
-	pulledIn        uint64            // the number of the endpoint's connection that has brought pulled; 0 means none
-	remote          netip.Addr        // the last known outer address of that peer
+	shaped          *shapedDevice     // the interface of endpoint
+	pulledIn        uint64            // the number of the endpoint's connection that has brought session.pulled; 0 means none
 	wasUp           bool              // the router has been up at some time
 	since           time.Time         // when the endpoint was lost
 	lost            error             // why there is no endpoint; nil while there is an endpoint
 	earlierCounters Counters          // the totals of the previous endpoints
+	session
+}
+
+// session is what the connections of a tunnel in place have left on its interface. It outlasts a reload that keeps the interface.
+type session struct {
+	pulled serverconf.Pulled // what the peer has pushed; a refused option fails the tunnel
+	remote netip.Addr        // the last known outer address of the peer
+	opened bool              // OpenVPN would have opened the interface at some time
 }
 
 // openRouter starts the link to a router. ctx limits only the first attempt to open the endpoint. With retry,
 // openRouter returns no error, and keeps trying in the background.
 func openRouter(ctx context.Context, s *Set, o conf.OpenVPN, retry bool) (*router, error) {
 	r := &router{set: s, conf: o, device: o.Device, done: make(chan struct{})}
+	if h, isSuccessor := (*s.handovers.Load())[o.Name]; isSuccessor {
+		r.session = h.session
+		if !o.End.File.Tunnel.Pull {
+			r.pulled = serverconf.Pulled{}
+		}
+	}
 	if err := r.open(ctx); err != nil {
 		if !retry {
 			return nil, err
@@ -90,8 +103,14 @@ func (r *router) open(ctx context.Context) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.endpoint, r.filter, r.lost = endpoint, f, nil
-	r.device = device.name
+	r.device, r.shaped = device.name, device
 	return nil
+}
+
+func (r *router) handover() handover {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return handover{device: r.shaped, session: r.session}
 }
 
 // takePulled records the options that the peer has pushed. A refused option leaves the endpoint and its routes in place,
@@ -100,6 +119,7 @@ func (r *router) takePulled(options []string) {
 	pulled := r.conf.End.File.Pull(options)
 	r.mu.Lock()
 	r.pulled = pulled
+	r.opened = true
 	r.pulledIn = 1 // the options can arrive before open has stored the endpoint
 	if r.endpoint != nil {
 		r.pulledIn = connectionOf(r.endpoint.Status())
@@ -115,9 +135,10 @@ func connectionOf(s openvpn.Status) uint64 { return s.Restarts + 1 }
 // A pushed redirection or a refused option counts as persist-tun, so that no traffic falls back to the uplink.
 func (r *router) keepsDownLocked() bool {
 	t := r.conf.End.File.Tunnel
-	hasConnected := r.pulledIn > 0 || !t.Pull && r.wasUp
 	redirects := len(r.pulled.Defaults) > 0 || r.pulled.BlockLocal.IsValid()
-	if !t.Delayed || t.Persistent && hasConnected || redirects || len(r.pulled.Refused) > 0 {
+	mustNotFallBack := redirects || len(r.pulled.Refused) > 0
+	staysOpen := t.Persistent && r.opened || mustNotFallBack
+	if !t.Delayed || staysOpen {
 		return false
 	}
 	s := r.endpoint.Status()
@@ -169,11 +190,14 @@ func (r *router) follow(ctx context.Context) {
 	}
 }
 
-// handleChange sets wasUp if the router is up, and wakes the set in any case.
+// handleChange notes if the router is up, and wakes the set in any case.
 func (r *router) handleChange(endpoint *openvpn.Endpoint) {
 	if endpoint.Status().State == openvpn.StateUp {
 		r.mu.Lock()
 		r.wasUp = true
+		if end := r.conf.End; end != nil && !end.File.Tunnel.Pull { // with Pull, the interface waits for takePulled
+			r.opened = true
+		}
 		r.mu.Unlock()
 	}
 	r.set.wake()
@@ -184,8 +208,9 @@ func (r *router) markLost(err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.earlierCounters = r.countersLocked()
-	r.endpoint, r.filter = nil, nil
+	r.endpoint, r.filter, r.shaped = nil, nil, nil
 	r.pulledIn = 0
+	r.opened = false
 	r.lost = err
 	r.since = time.Now()
 }

@@ -49,6 +49,7 @@ type server struct {
 	newRoutes  bool             // the pushed routes have changed, so a connected client may lack a route
 	justJoined bool             // a reload has made the server join the mesh, so its clients must reconnect for the routes
 	device     string           // the name of the interface
+	shaped     *shapedDevice    // the interface of endpoint
 
 	clients                     serverconf.Clients // the content of OpenVPN's client-config-dir, which has a file for each client
 	clientsRead, clientsChanged time.Time          // when clients was read, and the directory's modification time then
@@ -110,8 +111,18 @@ func (s *server) open(ctx context.Context) error {
 	if err != nil {
 		return errors.Join(err, device.Close())
 	}
+	s.shaped = device
 	s.since = time.Now()
 	return nil
+}
+
+func (s *server) handover() handover {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.endpoint == nil {
+		return handover{}
+	}
+	return handover{device: s.shaped}
 }
 
 // endpointConfigLocked returns the configuration of the endpoint with what only the running server can supply: the leases,

@@ -50,12 +50,33 @@ func ConfigureTunnel(name string, t site.HostTunnel) error {
 		}
 	}
 	for _, r := range t.Routes {
-		route := &netlink.Route{LinkIndex: link.Attrs().Index, Dst: ipNet(r.Prefix), Gw: r.Via.AsSlice(), Priority: r.Metric}
-		if err := netlink.RouteAdd(route); err != nil && !errors.Is(err, fs.ErrExist) {
+		if err := netlink.RouteAdd(tunnelRoute(link, r)); err != nil && !errors.Is(err, fs.ErrExist) {
 			errs = append(errs, fmt.Errorf("add route %v to %s: %w", r.Prefix, name, err))
 		}
 	}
 	return errors.Join(errs...)
+}
+
+// RemoveTunnelRoutes removes routes that ConfigureTunnel has added, if they still exist.
+func RemoveTunnelRoutes(name string, routes []site.TunnelRoute) error {
+	link, err := netlink.LinkByName(name)
+	if err != nil {
+		return fmt.Errorf("remove routes from %s: %w", name, err)
+	}
+	var errs []error
+	for _, r := range routes {
+		if err := netlink.RouteDel(tunnelRoute(link, r)); err != nil && !errors.Is(err, unix.ESRCH) {
+			errs = append(errs, fmt.Errorf("remove route %v from %s: %w", r.Prefix, name, err))
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// tunnelRoute has the protocol of ip(8), so that a removal never matches the route of a routing daemon.
+func tunnelRoute(link netlink.Link, r site.TunnelRoute) *netlink.Route {
+	return &netlink.Route{
+		LinkIndex: link.Attrs().Index, Dst: ipNet(r.Prefix), Gw: r.Via.AsSlice(), Priority: r.Metric, Protocol: unix.RTPROT_BOOT,
+	}
 }
 
 // SetAroundTunnels installs the routes of Facts.PlanTunnel that lead around the tunnels, and removes the others. They are

@@ -81,7 +81,7 @@ type Attachment struct {
 }
 
 // HostTunnel has the addresses and routes of an interface, as ip(8) would set them. They disappear with the interface.
-// A route that is no longer listed stays until the interface goes down.
+// A route that is no longer listed stays until the interface goes down, or until Revision changes.
 type HostTunnel struct {
 	// Addresses are the addresses of the interface, each with the prefix length of its subnet.
 	Addresses []netip.Prefix
@@ -97,10 +97,12 @@ type HostTunnel struct {
 	Remote netip.Addr
 	// PointToPoint says that another router is at the far end, and not the clients of a server. That router is not part of this site.
 	PointToPoint bool
-	// Outer is the last known outer address of that router, or zero. The ACL recognises the router's site by it.
+	// Outer is the last known outer address of that router, or zero. The ACL recognises a router of another organisation by it.
 	Outer netip.Addr
 	// Down keeps the interface down, so that neither the kernel nor a routing daemon has a route through it.
 	Down bool
+	// Revision changes when the tunnel gets a new configuration on the same interface.
+	Revision uint64
 	// QueueLength is the length of the transmit queue in packets; 0 means the kernel's default.
 	QueueLength int
 }

@@ -128,6 +128,8 @@ type attachments struct {
 	// remotes has the outer address of the peer of each host tunnel. An entry stays until its interface is gone, because
 	// the tunnel's routes stay as long.
 	remotes map[string]netip.Addr
+	// configured has each host tunnel with all routes that it has had in its Revision.
+	configured map[string]site.HostTunnel
 }
 
 const (
@@ -230,8 +232,18 @@ func (a *attachments) applyHostTunnels(ctx context.Context, want []site.Attachme
 	a.remotes = remotes
 	errs := []error{a.mesh.SetAroundTunnels(ctx, around)}
 	for _, name := range slices.Sorted(maps.Keys(tunnels)) {
-		errs = append(errs, hostnet.ConfigureTunnel(name, tunnels[name]))
+		t, before := tunnels[name], a.configured[name]
+		errs = append(errs, hostnet.ConfigureTunnel(name, t))
+		unlisted := slices.DeleteFunc(before.Routes, func(r site.TunnelRoute) bool { return slices.Contains(t.Routes, r) })
+		if t.Revision == before.Revision {
+			t.Routes = slices.Concat(t.Routes, unlisted)
+		} else {
+			errs = append(errs, hostnet.RemoveTunnelRoutes(name, unlisted))
+			t.Routes = slices.Clone(t.Routes)
+		}
+		tunnels[name] = t
 	}
+	a.configured = tunnels
 	return errors.Join(errs...)
 }
 
