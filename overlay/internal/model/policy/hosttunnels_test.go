@@ -260,6 +260,7 @@ func TestDenyRuleForASiteSparesTheOtherLinksOfTheHost(t *testing.T) {
 
 func TestRulesForTunnelAddressesAreNeitherRefusedNorCalledIneffective(t *testing.T) {
 	f := mustParse(t, "allow from 10.255.0.0/16 to 10.255.0.0/16\nallow from 10.255.0.0/16 to 224.0.0.0/24\n"+
+		"allow from fe80::/10 to fe80::/10\nallow from fe80::/10 to ff02::/16\n"+
 		"allow from 10.255.0.0/16 to site:zurich tcp 179\ndeny from site:lima to site:zurich")
 	mesh := newMesh()
 	if len(mesh.Warnings(f.Rules)) == 0 {

@@ -21,7 +21,7 @@ type Member struct {
 	Internet           []netip.Prefix  // only for a peer: the destinations for which that peer is the exit
 	Key                string          // tells a member of an address pool from later owners of its address; site.Member.PoolKey
 	HostTunnels        HostTunnels     // only for the gateway that applies a filter, because records do not show host tunnels
-	FarEnds            []netip.Prefix  // only in HostTunnels: the tunnel addresses of routers that may be at this member of another organisation
+	FarEnds            []netip.Prefix  // only in HostTunnels, for another organisation: the tunnel addresses that may be at its site
 	Closed             ClosedAtExit    // counts only if the member is an exit
 
 	// The following fields are for Check and Diff.
