@@ -17,7 +17,8 @@ import (
 )
 
 var (
-	hubVariants = []string{wireguard, tailscale, meshd}
+	hubRivals   = []string{wireguard, tailscale, nebula}
+	hubVariants = append(slices.Clone(hubRivals), meshd)
 	hubSizes    = []int{1, 10, 100} // busy peers
 )
 
@@ -215,7 +216,7 @@ func (r hubReport) addSharingGoals(all *goals, d direction) {
 	}
 	median := func(s hubSample) float64 { return s.medianMS }
 	p95 := func(s hubSample) float64 { return s.p95MS }
-	for _, rival := range []string{wireguard, tailscale} {
+	for _, rival := range hubRivals {
 		all.add(row+": median RTT of the quiet peer, meshd / "+rival, of(meshd, median), of(rival, median), goalNoWorse)
 		all.add(row+": p95 RTT of the quiet peer, meshd / "+rival, of(meshd, p95), of(rival, p95), goalNoWorse)
 	}

@@ -105,6 +105,8 @@ func connectHub(ctx context.Context, c hubCase, p programs) (bed, error) {
 		hub, err = upDeviceHub(ctx, b.world, p.wireguard, c.busy)
 	case tailscale:
 		hub, err = upDeviceHub(ctx, b.world, p.tailscale, c.busy)
+	case nebula:
+		hub, err = upNebulaHub(ctx, b.world, p, c.busy)
 	}
 	if err != nil {
 		return b, err
@@ -185,4 +187,20 @@ func upDeviceHub(ctx context.Context, w *netlab.World, program string, busy int)
 	}
 	toPeers := &side{host: hubHost, far: &side{lan: "10.1.0.0/16"}}
 	return hub, errors.Join(runAll(ctx, w, hubHost, "wg set wg0"+peers.String()), through(ctx, w, toPeers, "wg0"))
+}
+
+func upNebulaHub(ctx context.Context, w *netlab.World, p programs, busy int) (*netlab.Process, error) {
+	var peers []nebulaHost
+	for peer := range hubPeer(busy + 1) {
+		peers = append(peers, nebulaHost{name: peer.host(), underlay: peer.underlay(), address: netip.MustParsePrefix(peer.address() + "/16")})
+	}
+	hub := nebulaHost{hubHost, hubUnderlay, netip.MustParsePrefix("10.1.255.1/16"), hubLAN}
+	processes, err := upNebulaStar(ctx, w, p, hub, peers)
+	if err != nil {
+		return nil, err
+	}
+	for i, process := range processes[1:] {
+		err = errors.Join(err, hubPeer(i).yield(process))
+	}
+	return processes[0], err
 }

@@ -4,7 +4,9 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"net/netip"
 	"strings"
 
 	"github.com/planetmesh/planetmesh/lab/netlab"
@@ -26,17 +28,20 @@ func upTailscale(ctx context.Context, w *netlab.World, p programs) ([]*netlab.Pr
 	return upDevice(ctx, w, p.tailscale)
 }
 
-// nebulaConfig is that of one side: its tunnel address, that of the other side, where that
-// is, and its LAN. What the firewall must say for LANs behind a host is in Nebula's
-// examples/config.yml, local_cidr.
-const nebulaConfig = `pki: {ca: ca.crt, cert: %[1]s.crt, key: %[1]s.key}
-static_host_map: {%[2]q: ["%[3]s:4242"]}
+// nebulaHost is a member of a Nebula network.
+type nebulaHost struct {
+	name, underlay string
+	address        netip.Prefix // in the tunnel, with the length of the network's prefix
+	lan            string       // the prefix behind the host; may be empty
+}
+
+// nebulaConfig has the host map, the MTU and the routes as its arguments. What the firewall must say for LANs behind a
+// host is in Nebula's examples/config.yml, local_cidr.
+const nebulaConfig = `pki: {ca: ca.crt, cert: own.crt, key: own.key}
+static_host_map: {%s}
 lighthouse: {am_lighthouse: false}
 listen: {host: 0.0.0.0, port: 4242}
-tun:
-  dev: nebula1
-  mtu: %[5]d
-  unsafe_routes: [{route: %[4]s, via: %[2]s, mtu: %[5]d}]
+tun: {dev: nebula1, mtu: %d, unsafe_routes: [%s]}
 cipher: aes
 logging: {level: warning}
 firewall:
@@ -46,44 +51,63 @@ firewall:
 
 // upNebula runs Nebula with its defaults, which include AES-256-GCM, and an MTU that leaves no fragments.
 func upNebula(ctx context.Context, w *netlab.World, p programs) ([]*netlab.Process, error) {
-	ends := sides()
-	authority := w.Host(ends[0].host)
-	sign := []string{"umask 077", p.nebulaCert + " ca -name bench"}
-	for i, s := range ends {
-		sign = append(sign, fmt.Sprintf("%s sign -name %s -networks 10.99.0.%d/24 -unsafe-networks %s", p.nebulaCert, s.host, i+1, s.lan))
+	var hosts []nebulaHost
+	for i, s := range sides() {
+		hosts = append(hosts, nebulaHost{s.host, s.underlay, netip.MustParsePrefix(fmt.Sprintf("10.99.0.%d/24", i+1)), s.lan})
 	}
-	if _, err := authority.Run(ctx, "sh", "-ec", strings.Join(sign, "; ")); err != nil {
+	return upNebulaStar(ctx, w, p, hosts[0], hosts[1:])
+}
+
+// upNebulaStar connects a centre with each of its peers. The first process is that of the centre.
+func upNebulaStar(ctx context.Context, w *netlab.World, p programs, centre nebulaHost, peers []nebulaHost) ([]*netlab.Process, error) {
+	authority := w.Host(centre.name)
+	if _, err := authority.Run(ctx, p.nebulaCert, "ca", "-name", "bench"); err != nil {
 		return nil, err
 	}
 	var processes []*netlab.Process
-	for i, s := range ends {
-		for _, file := range []string{"ca.crt", s.host + ".crt", s.host + ".key"} {
-			text, err := authority.ReadFile(file)
-			if err != nil {
-				return processes, err
-			}
-			if err := w.Host(s.host).WriteFile(file, text, 0o600); err != nil {
-				return processes, err
-			}
+	for _, h := range append([]nebulaHost{centre}, peers...) {
+		known := []nebulaHost{centre}
+		if h == centre {
+			known = peers
 		}
-		config := fmt.Sprintf(nebulaConfig, s.host, fmt.Sprintf("10.99.0.%d", 2-i), s.far.underlay, s.far.lan, innerMTU)
-		if err := w.Host(s.host).WriteFile("config.yml", []byte(config), 0o600); err != nil {
+		if err := h.configure(ctx, w, p, authority, known); err != nil {
 			return processes, err
 		}
-		daemon, err := w.Host(s.host).Start(context.WithoutCancel(ctx), p.nebula, "-config", "config.yml")
+		daemon, err := w.Host(h.name).Start(context.WithoutCancel(ctx), p.nebula, "-config", "config.yml")
 		if err != nil {
 			return processes, err
 		}
 		processes = append(processes, daemon)
-		if err := await(ctx, w, s.host, daemon, "ip route get "+strings.Replace(s.far.lan, "0/24", "10", 1)+" oif nebula1"); err != nil {
+		if err := await(ctx, w, h.name, daemon, "ip route get "+known[0].address.Addr().String()+" oif nebula1"); err != nil {
 			return processes, err
 		}
-		if err := w.Host(s.host).WriteFile("clamp", []byte(clamp), 0o600); err != nil {
-			return processes, err
-		}
-		if err := runAll(ctx, w, s.host, "nft -f clamp"); err != nil {
+		if err := clampMSS(ctx, w, h.name); err != nil {
 			return processes, err
 		}
 	}
 	return processes, nil
+}
+
+// configure gives a host its certificate, and a configuration with the endpoints and LANs of its peers.
+func (h nebulaHost) configure(ctx context.Context, w *netlab.World, p programs, authority *netlab.Host, peers []nebulaHost) error {
+	_, err := authority.Run(ctx, p.nebulaCert, "sign", "-name", h.name, "-networks", h.address.String(), "-unsafe-networks", h.lan)
+	if err != nil {
+		return err
+	}
+	host := w.Host(h.name)
+	for from, to := range map[string]string{"ca.crt": "ca.crt", h.name + ".crt": "own.crt", h.name + ".key": "own.key"} {
+		text, err := authority.ReadFile(from)
+		if err := errors.Join(err, host.WriteFile(to, text, 0o600)); err != nil {
+			return err
+		}
+	}
+	var endpoints, routes []string
+	for _, peer := range peers {
+		endpoints = append(endpoints, fmt.Sprintf(`"%s": ["%s:4242"]`, peer.address.Addr(), peer.underlay))
+		if peer.lan != "" {
+			routes = append(routes, fmt.Sprintf("{route: %s, via: %s, mtu: %d}", peer.lan, peer.address.Addr(), innerMTU))
+		}
+	}
+	config := fmt.Appendf(nil, nebulaConfig, strings.Join(endpoints, ", "), innerMTU, strings.Join(routes, ", "))
+	return host.WriteFile("config.yml", config, 0o600)
 }

@@ -203,10 +203,17 @@ const clamp = `table inet bench {
 
 // through sends what is for the other LAN into a device, and clamps.
 func through(ctx context.Context, w *netlab.World, s *side, device string) error {
-	if err := w.Host(s.host).WriteFile("clamp", []byte(clamp), 0o600); err != nil {
+	if err := clampMSS(ctx, w, s.host); err != nil {
 		return err
 	}
-	return runAll(ctx, w, s.host, "ip route add "+s.far.lan+" dev "+device, "nft -f clamp")
+	return runAll(ctx, w, s.host, "ip route add "+s.far.lan+" dev "+device)
+}
+
+func clampMSS(ctx context.Context, w *netlab.World, host string) error {
+	if err := w.Host(host).WriteFile("clamp", []byte(clamp), 0o600); err != nil {
+		return err
+	}
+	return runAll(ctx, w, host, "nft -f clamp")
 }
 
 func upWireGuard(ctx context.Context, w *netlab.World, p programs) ([]*netlab.Process, error) {
