@@ -240,9 +240,6 @@ func (e events) Probe(from via.Path, peer GatewayID, p link.Probe) bool {
 		return false
 	}
 	e.m.peers.KeyValidated(peer, p.WireGuard)
-	if e.m.port.AvoidsAES(peer) {
-		e.m.noteAESFilter(peer)
-	}
 	e.m.health.Replied(peer, p.Defect&health.NoTunnelFlag != 0)
 	return true
 }
@@ -265,6 +262,8 @@ func (e events) OnProbe(peer GatewayID, boot trust.BootID) {
 }
 
 func (e events) OnProbeFrom(peer GatewayID, from via.Path) { e.m.prober.OnProbeFrom(peer, from) }
+
+func (e events) OnAESFilter(peer GatewayID) { e.m.noteAESFilter(peer) }
 
 // Gossip delivers a gossip datagram of a peer. A simulation may replace the datagram with any number of others.
 func (e events) Gossip(peer GatewayID, _ trust.BootID, b []byte) {

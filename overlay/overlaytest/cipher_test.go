@@ -26,6 +26,11 @@ func (w *pathWorld) encrypts(i, j int, cipher core.Cipher) func() bool {
 	return func() bool { return w.peer(i, j).Cipher == cipher && w.peer(j, i).Cipher == cipher }
 }
 
+func (w *pathWorld) namesAESFilter(i int) bool {
+	namesFilter := func(f core.Finding) bool { return f.Note && strings.Contains(f.Cause, "a filter drops AES") }
+	return slices.ContainsFunc(w.Gateway(i).mesh.Status().Findings, namesFilter)
+}
+
 func TestCipherFollowsTheSettingOfEachRun(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -84,13 +89,43 @@ func TestFilterThatDropsOnlyAESMakesThePairUseChaCha20(t *testing.T) {
 				time.Sleep(6 * time.Second) // virtual
 				w.allArrive(150)
 				for i, want := range []bool{false, bestCipher() == core.CipherAES256GCM, bestCipher() == core.CipherAES256GCM} {
-					namesFilter := func(f core.Finding) bool { return f.Note && strings.Contains(f.Cause, "a filter drops AES") }
-					if got := slices.ContainsFunc(w.Gateway(i).mesh.Status().Findings, namesFilter); got != want {
+					if got := w.namesAESFilter(i); got != want {
 						w.t.Errorf("gateway %d names the filter: %v, want %v", i, got, want)
 					}
 				}
 				w.holds(time.Second, "the direct path", w.uses(false, core.PathDirect))
 				w.holds(time.Second, "the best cipher with the other peer", w.encrypts(0, 1, bestCipher()))
+			})
+		})
+	}
+}
+
+// A gateway notices a filter by itself only after 12 s of lost traffic.
+func TestDoctorFindsAFilterBeforeTheGatewayDoes(t *testing.T) {
+	t.Parallel()
+	both := [][2]int{{1, 2}, {2, 1}}
+	for name, c := range map[string]struct {
+		filter
+		dropsAES, dropsWireGuard bool
+	}{
+		"no filter":            {},
+		"AES":                  {filter: filter{[]byte{udp.TypeTransportAES}, both, 0}, dropsAES: aesgcm.Available()},
+		"AES towards the host": {filter: filter{[]byte{udp.TypeTransportAES}, both[1:], 0}, dropsAES: aesgcm.Available()},
+		"all of WireGuard":     {filter: filter{[]byte{1, 2, 3, 4, udp.TypeTransportAES}, both, 0}, dropsWireGuard: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inPathWorld(t, 3, func(t *testing.T, w *pathWorld) {
+				w.filter.Store(&c.filter)
+				w.Gateway(1).mesh.Diagnose(t.Context())
+				if here, there := w.namesAESFilter(1), w.namesAESFilter(2); here != c.dropsAES || there != c.dropsAES {
+					t.Errorf("the gateways name a filter of AES: %v and %v, want %v", here, there, c.dropsAES)
+				}
+				if got := w.warns(1, "WireGuard packets"); got != c.dropsWireGuard {
+					t.Errorf("the gateway warns of a filter of WireGuard: %v, want %v", got, c.dropsWireGuard)
+				}
+				if !c.dropsWireGuard {
+					w.allArrive(5)
+				}
 			})
 		})
 	}

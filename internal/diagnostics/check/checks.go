@@ -320,9 +320,10 @@ var (
 		fix:   "Open or forward the UDP port at one of the two sites, or add a [relay](../nat.md#relays).",
 	})
 	BlockedPath = declare(peerSubject, Check{
-		name:  "blocked-path",
-		cause: "A path passes probes, but drops WireGuard or large datagrams.",
-		fix:   "Allow those packets between the sites, or add a relay with `relayTLS`.",
+		name: "blocked-path",
+		cause: "A path passes probes, but drops WireGuard or large datagrams. A note says that it drops only AES-256-GCM. " +
+			"Doctor tests each direct path, and the gateway avoids a filter from then on.",
+		fix: "Allow those packets between the sites, or add a relay with `relayTLS`. For the note, set [`cipher`](configuration.md#cipher).",
 	})
 	NoSession = declare(peerSubject, Check{
 		name:  "no-session",

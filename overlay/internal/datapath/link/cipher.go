@@ -34,12 +34,20 @@ func (pe *peer) showsAESFilter() bool {
 // avoidAES returns to WireGuard's own cipher for a peer, until either gateway restarts.
 func (p *Port) avoidAES(pe *peer) {
 	p.mu.Lock()
-	defer p.mu.Unlock()
-	if current := pe.currentBootLocked(); current != nil && pe.endpoint.aes.Load() {
+	current := pe.currentBootLocked()
+	usesAES := current != nil && pe.endpoint.aes.Load()
+	if usesAES {
 		current.avoidsAES = true
 		p.updateCipherLocked(pe)
-		p.log.Warn("a filter drops AES-256-GCM, so the pair uses ChaCha20-Poly1305", "peer", pe.id,
-			"fix", "set cipher: chacha20-poly1305 on the gateway behind the filter")
+	}
+	p.mu.Unlock()
+	if !usesAES {
+		return
+	}
+	p.log.Warn("a filter drops AES-256-GCM, so the pair uses ChaCha20-Poly1305", "peer", pe.id,
+		"fix", "set cipher: chacha20-poly1305 on the gateway behind the filter")
+	if h := p.handler.Load(); h != nil {
+		(*h).OnAESFilter(pe.id)
 	}
 }
 
@@ -61,10 +69,4 @@ func (e *Endpoint) UsesAES() bool {
 func (p *Port) UsesAES(id trust.GatewayID) bool {
 	pe := p.peer(id)
 	return pe != nil && pe.endpoint.UsesAES()
-}
-
-// AvoidsAES reports whether a filter has made a pair return to WireGuard's own cipher. Safe for concurrent use.
-func (p *Port) AvoidsAES(id trust.GatewayID) bool {
-	pe := p.peer(id)
-	return pe != nil && pe.avoidsAES.Load()
 }

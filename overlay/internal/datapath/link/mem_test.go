@@ -176,6 +176,8 @@ func (g *gateway) OnProbe(peer trust.GatewayID, _ trust.BootID) {
 	g.heard = append(g.heard, peer)
 }
 
+func (*gateway) OnAESFilter(trust.GatewayID) {}
+
 func (g *gateway) OnProbeFrom(_ trust.GatewayID, from via.Path) {
 	g.mu.Lock()
 	defer g.mu.Unlock()

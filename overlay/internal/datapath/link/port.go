@@ -85,6 +85,8 @@ type Handler interface {
 	OnProbe(peer trust.GatewayID, boot trust.BootID)
 	// OnProbeFrom is called after OnProbe with the address that the probe came from.
 	OnProbeFrom(peer trust.GatewayID, from via.Path)
+	// OnAESFilter is called once when a filter makes the pair return to WireGuard's own cipher, which lasts until either restarts.
+	OnAESFilter(peer trust.GatewayID)
 	// Gossip is called for an authenticated gossip datagram that was not seen
 	// before. b may be used and changed during the call only.
 	Gossip(peer trust.GatewayID, boot trust.BootID, b []byte)

@@ -19,6 +19,8 @@ type proving struct {
 
 func (p proving) OnProbe(peer trust.GatewayID, boot trust.BootID) { p.prover.OnProbe(peer, boot) }
 
+func (proving) OnAESFilter(trust.GatewayID) {}
+
 func (p proving) OnProbeFrom(peer trust.GatewayID, from via.Path) { p.prover.OnProbeFrom(peer, from) }
 
 func (p proving) Probe(from via.Path, peer trust.GatewayID, pr Probe) bool {

@@ -1,6 +1,6 @@
 // Package diagnose has the checks of meshd doctor that send packets or ask peers, and so run only on request: clocks,
-// UDP reachability, loss, MTU, the return routes of LAN hosts, and the trace of one destination. Checks that only read the
-// host are in package router, and run all the time.
+// UDP reachability, loss, filters, MTU, the return routes of LAN hosts, and the trace of one destination. Checks that only
+// read the host are in package router, and run all the time.
 //
 // [Service.Run] runs the general checks. [Service.Trace] follows one flow stage by stage (trace.go). The trace sends test
 // packets, which this gateway and the gateway of the destination, the far gateway, both observe with package flowtrace.
@@ -41,9 +41,11 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
 
-// Prober is the part of path.Prober that knows the current paths.
+// Prober is the part of path.Prober that knows and tests the current paths.
 type Prober interface {
 	Path(trust.GatewayID) (path.Path, bool)
+	Suspect(trust.GatewayID)      // starts a test of the path with framed probes
+	Testing(trust.GatewayID) bool // whether that test is undecided
 }
 
 // Reconciler is the part of reconcile.Reconciler that knows the routes.
@@ -153,7 +155,7 @@ func (s *Service) Run(ctx context.Context) (all Diagnosis) {
 		up = up[:maxPeers]
 	}
 	type check = func(context.Context, []*record.Record) Diagnosis
-	checks := []check{s.clocks, s.certificates, s.reachability, s.losses, s.mtus, s.lanHosts, s.duplicates, s.bans, s.translations}
+	checks := []check{s.clocks, s.certificates, s.reachability, s.underlay, s.mtus, s.lanHosts, s.duplicates, s.bans, s.translations}
 	for _, r := range inParallel(checks, func(run check) Diagnosis { return run(ctx, up) }) {
 		all.add(r.Findings...)
 		all.Skipped = append(all.Skipped, r.Skipped...)

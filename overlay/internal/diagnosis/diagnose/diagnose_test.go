@@ -135,6 +135,9 @@ func (g *gateway) Path(id trust.GatewayID) (path.Path, bool) {
 	return path.Path{Alive: !slices.Contains(g.silent, id)}, id != g.Self.ID
 }
 
+func (*gateway) Suspect(trust.GatewayID)      {}
+func (*gateway) Testing(trust.GatewayID) bool { return false }
+
 func (g *gateway) Owner(a netip.Addr) (trust.GatewayID, bool) {
 	for _, r := range g.Registry.All() {
 		if announcedPrefix(r, a).IsValid() {

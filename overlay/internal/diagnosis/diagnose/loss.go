@@ -39,11 +39,15 @@ func (s *Service) lostProbes(ctx context.Context, r *record.Record) (lost int) {
 	return lost
 }
 
-// losses measures the packet loss on the paths to peers. A path that loses every probe is left to the checks of reachability.
-func (s *Service) losses(ctx context.Context, up []*record.Record) (out Diagnosis) {
+// losses measures the packet loss on the paths to peers, and also returns the peers whose paths lose next to nothing.
+// A path that loses every probe is left to the checks of reachability.
+func (s *Service) losses(ctx context.Context, up []*record.Record) (out Diagnosis, reliable []*record.Record) {
 	var lossy []string
 	for i, lost := range inParallel(up, func(r *record.Record) int { return s.lostProbes(ctx, r) }) {
-		if lost >= lossLimit && lost < lossProbes {
+		switch {
+		case lost < lossLimit:
+			reliable = append(reliable, up[i])
+		case lost < lossProbes:
 			lossy = append(lossy, fmt.Sprintf("%d%% to %s", 100*lost/lossProbes, nameOf(up[i])))
 		}
 	}
@@ -55,5 +59,5 @@ func (s *Service) losses(ctx context.Context, up []*record.Record) (out Diagnosi
 			Fix: "meshd matrix shows whether all paths of one gateway lose packets; if so check its uplink, else the route between the two with mtr",
 		})
 	}
-	return out
+	return out, reliable
 }

@@ -50,8 +50,8 @@ func (t *tracer) path(ctx context.Context) bool {
 			Fix: "look for a firewall on the path that drops WireGuard; relayTLS avoids it (docs/nat.md)",
 		}))
 	}
-	if loss := t.losses(ctx, []*record.Record{t.far}).Findings; len(loss) > 0 {
-		t.stop(stagePath, "the underlay loses packets", loss...)
+	if loss, _ := t.losses(ctx, []*record.Record{t.far}); len(loss.Findings) > 0 {
+		t.stop(stagePath, "the underlay loses packets", loss.Findings...)
 		return t.replyErr == nil || t.farTrace.Arrived // continue if packets get through, because there may be a second fault
 	}
 	if missing := t.lostInTunnel(); missing != "" {
