@@ -279,3 +279,21 @@ func BenchmarkIdlePeer(b *testing.B) {
 	}
 	b.ReportMetric(float64(bytes), "B/peer")
 }
+
+// The confirmations of both sessions are lost, as behind a filter of AES-256-GCM until the pair falls back.
+func TestLateConfirmationOfAnExpiredSessionKeepsTheNewerSession(t *testing.T) {
+	inBubble(t, func(t *testing.T, p *network, a, b *host) {
+		p.losesTransport.Store(true)
+		a.send(b)
+		time.Sleep(time.Second) // virtual
+		b.Restart(a.identity.public)
+		synctest.Wait()
+		p.losesTransport.Store(false)
+		for i, pair := range [][2]*host{{a, b}, {b, a}, {a, b}} {
+			pair[0].send(pair[1])
+			if n := pair[1].arrived(); n != 1 {
+				t.Fatalf("packet %d: %d arrived, want 1", i+1, n)
+			}
+		}
+	})
+}

@@ -5,6 +5,7 @@ import (
 	"net"
 	"net/netip"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 
@@ -33,6 +34,8 @@ type network struct {
 	mu    sync.Mutex
 	binds map[testEndpoint]*testBind
 	sent  []datagram
+
+	losesTransport atomic.Bool // only handshakes arrive
 }
 
 // testBind is a conn.Bind on that network.
@@ -80,7 +83,8 @@ func (p *network) deliver(l datagram) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.sent = append(p.sent, l)
-	if to := p.binds[l.to]; to != nil {
+	lost := p.losesTransport.Load() && typeOf(l.b) == typeTransport
+	if to := p.binds[l.to]; to != nil && !lost {
 		to.in <- l
 	}
 }

@@ -211,6 +211,16 @@ func (p *Peer) confirmSession(s *session) {
 		p.mu.Unlock()
 		return
 	}
+	// A restart may have expired s and then completed a newer session, whose confirmation has not reached the peer. s must
+	// not replace that session, or nothing could be sent until the next handshake, which may wait for rekeyTimeout.
+	now := p.device.now()
+	if current := p.current.Load(); !s.canSend(now) && current != nil && current.canSend(now) {
+		p.dropSessionLocked(p.previous)
+		p.previous = s
+		p.next = nil
+		p.mu.Unlock()
+		return
+	}
 	// If both sides have initiated at once, the peer's handshake has succeeded, and this device's handshake is not needed.
 	// A handshake that this device has started later must continue. The two times tell the cases apart: handleInitiation
 	// sets both to the same value, and a later initiation of this device advances lastSent.
