@@ -236,7 +236,7 @@ suites:
 
   - name: kernel-smoke
     tier: ci
-    help: data paths kernel and auto forward packets, in one short QEMU boot; root
+    help: the kernel's WireGuard meshes with both ciphers, wireguard-go and the last release, in one short QEMU boot; root
     about: overlay/internal/datapath/wgdev overlay/internal/datapath/link .ci/kernel .ci/guest .ci/guest-kernel
     needs: busybox cpio ip modprobe nft ping qemu-system-x86_64
     builds: bin/meshd

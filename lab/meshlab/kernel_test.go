@@ -75,16 +75,37 @@ func losses(ctx context.Context, t *testing.T, lab *meshlab.Lab, from, to string
 	return last - len(answered)
 }
 
-// This is the one test of make kernel-smoke, which CI runs: keep it short.
-func TestKernelAndAutoForwardPackets(t *testing.T) {
-	meshOfDatapaths(t, os.Getenv("MESHD"), map[core.Datapath][]core.Datapath{
+// This is the one test of make kernel-smoke, which CI runs: keep it short. More than three gateways overload the emulator
+// while the rest of CI runs, so the third gateway takes each further role in turn.
+func TestKernelForwardsToEachDatapath(t *testing.T) {
+	const (
+		kernel    = string(core.DatapathKernel)
+		userspace = string(core.DatapathUserspace)
+		third     = string(defaultDatapath)
+	)
+	w := meshOfDatapaths(t, os.Getenv("MESHD"), map[core.Datapath][]core.Datapath{
+		defaultDatapath:        {core.DatapathUserspace},
 		core.DatapathKernel:    {core.DatapathKernel},
-		core.DatapathAuto:      {core.DatapathKernel},
 		core.DatapathUserspace: {core.DatapathUserspace},
 	})
+	w.encrypts(within(t, testLimit), userspace, third, core.CipherAES256GCM)
+	for _, role := range []struct {
+		program          string
+		configured, want core.Datapath
+	}{
+		{os.Getenv("MESHD"), core.DatapathWireGuardGo, core.DatapathWireGuardGo},
+		{os.Getenv("MESHD_RELEASED"), core.DatapathUserspace, core.DatapathUserspace},
+		{os.Getenv("MESHD"), core.DatapathAuto, core.DatapathKernel},
+	} {
+		ctx := within(t, testLimit)
+		w.restartWith(ctx, third, role.program, "--datapath", string(role.configured))
+		w.hasDatapath(ctx, third, role.want)
+		w.encrypts(ctx, kernel, third, core.CipherChaCha20Poly1305)
+		w.encrypts(ctx, userspace, third, core.CipherChaCha20Poly1305)
+	}
 }
 
-// This mesh is not part of make kernel-smoke, because more than three gateways overload the emulator while the rest of CI runs.
+// This mesh has all those roles at once.
 func TestKernelMeshesWithBothCiphers(t *testing.T) {
 	meshOfDatapaths(t, os.Getenv("MESHD"), map[core.Datapath][]core.Datapath{
 		defaultDatapath:          {core.DatapathUserspace},

@@ -11,7 +11,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/core"
 )
 
-// This machine's kernel may have no WireGuard: TestKernelAndAutoForwardPackets covers that data path in QEMU.
+// This machine's kernel may have no WireGuard: TestKernelForwardsToEachDatapath covers that data path in QEMU.
 func TestUserspaceDatapathsForwardPackets(t *testing.T) {
 	t.Parallel()
 	meshOfDatapaths(t, meshd, map[core.Datapath][]core.Datapath{

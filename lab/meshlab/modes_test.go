@@ -24,7 +24,7 @@ const lastRelease core.Datapath = "released"
 
 // meshOfDatapaths starts one site for each data path, named after it, and copies data between the LANs of every pair.
 // want lists for each configured data path those that meshd may report.
-func meshOfDatapaths(t *testing.T, program string, want map[core.Datapath][]core.Datapath) {
+func meshOfDatapaths(t *testing.T, program string, want map[core.Datapath][]core.Datapath) internet {
 	t.Helper()
 	var sites []meshlab.Site
 	for _, datapath := range slices.Sorted(maps.Keys(want)) {
@@ -37,18 +37,10 @@ func meshOfDatapaths(t *testing.T, program string, want map[core.Datapath][]core
 	ctx := within(t, testLimit)
 	w := newInternet(ctx, t, program, sites...)
 	if want[lastRelease] != nil {
-		gateway := "gw-" + string(lastRelease)
-		w.must(w.Stop(ctx, gateway))
-		w.must(w.RunProgram(ctx, gateway, os.Getenv("MESHD_RELEASED")))
-		_, _, err := w.WaitFull(ctx, netlab.PingOptions{}, nil)
-		w.must(err)
+		w.restartWith(ctx, string(lastRelease), os.Getenv("MESHD_RELEASED"))
 	}
 	for i, a := range sites {
-		status, err := w.Status(ctx, a.Gateways()[0])
-		w.must(err)
-		if want := want[core.Datapath(a.Name)]; !slices.Contains(want, status.Self.Datapath) {
-			t.Errorf("datapath %s: meshd runs with %q (%s), want one of %q", a.Name, status.Self.Datapath, status.Self.DatapathWhy, want)
-		}
+		w.hasDatapath(ctx, a.Name, want[core.Datapath(a.Name)]...)
 		for _, b := range sites[:i] {
 			cipher := w.bestCipher(ctx, a.Name)
 			if w.bestCipher(ctx, b.Name) != cipher {
@@ -60,6 +52,25 @@ func meshOfDatapaths(t *testing.T, program string, want map[core.Datapath][]core
 				w.encrypts(ctx, a.Name, b.Name, cipher)
 			}
 		}
+	}
+	return w
+}
+
+// restartWith replaces the program of a site's gateway, and waits until all LANs reach each other.
+func (w internet) restartWith(ctx context.Context, site, program string, args ...string) {
+	w.t.Helper()
+	w.must(w.Stop(ctx, "gw-"+site))
+	w.must(w.RunProgram(ctx, "gw-"+site, program, args...))
+	_, _, err := w.WaitFull(ctx, netlab.PingOptions{}, nil)
+	w.must(err)
+}
+
+func (w internet) hasDatapath(ctx context.Context, site string, want ...core.Datapath) {
+	w.t.Helper()
+	status, err := w.Status(ctx, "gw-"+site)
+	w.must(err)
+	if !slices.Contains(want, status.Self.Datapath) {
+		w.t.Errorf("site %s: meshd runs with %q (%s), want one of %q", site, status.Self.Datapath, status.Self.DatapathWhy, want)
 	}
 }
 
