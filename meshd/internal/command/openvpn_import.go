@@ -361,8 +361,12 @@ func (im *serverImport) conclude(config string) error {
 				e.Name, joinPrefixes(e.Prefixes))
 		}
 		if e.End != nil {
+			device := cmp.Or(e.device, e.Device)
+			if device == serverconf.DynamicDevice {
+				device = "the first free tunN"
+			}
 			fmt.Fprintf(im.notes, "note: %s: meshd becomes the end of the tunnel that has %v on %s; the host keeps routing and filtering\n",
-				e.Name, e.End.File.Local()[0], cmp.Or(e.device, e.Device))
+				e.Name, e.End.File.Local()[0], device)
 			continue
 		}
 		var dirs []string
