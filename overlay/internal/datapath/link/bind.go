@@ -95,6 +95,15 @@ func (b *bind) SetMark(mark uint32) error { return b.port.sock.setMark(mark) }
 // BatchSize is the most that one call of a receive function or of Send handles.
 func (b *bind) BatchSize() int { return b.port.batch }
 
+// MaxReceive is the number of buffers that the receive functions can use. BatchSize stays lower, because wireguard-go
+// cannot write more than conn.IdealBatchSize packets to its interface.
+func (b *bind) MaxReceive() int {
+	if b.port.batch == 1 { // the socket returns single datagrams
+		return 1
+	}
+	return udp.WholeRead
+}
+
 // ParseEndpoint parses the text of a virtual endpoint. It refuses any other endpoint, such as an IP address.
 func (b *bind) ParseEndpoint(s string) (conn.Endpoint, error) {
 	text, ok := strings.CutPrefix(s, endpointPrefix)

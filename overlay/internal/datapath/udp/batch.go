@@ -25,8 +25,20 @@ type Batch struct {
 	count int // datagrams of the last call
 }
 
-// spareBuffers is the number of GRO messages of a Batch that are not copied. Two or three full messages fill a batch.
-const spareBuffers = 4
+// WholeRead is the number of buffers with which a Batch takes all full GRO messages of one read of the socket. The receive
+// functions of a Bind accept such a Batch, although it exceeds BatchSize.
+const WholeRead = 256
+
+// MaxReceiveOf returns the number of buffers that the receive functions of a bind accept.
+func MaxReceiveOf(b conn.Bind) int {
+	if larger, ok := b.(interface{ MaxReceive() int }); ok {
+		return larger.MaxReceive()
+	}
+	return b.BatchSize()
+}
+
+// spareBuffers is the number of GRO messages of a Batch that are not copied. Four or five full messages fill WholeRead buffers.
+const spareBuffers = 6
 
 // batchMarker is the buffer whose address shows sparesOf that a slice of buffers belongs to a Batch.
 var batchMarker [1]byte

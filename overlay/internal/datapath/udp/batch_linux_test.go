@@ -32,7 +32,7 @@ func TestDatagramsOfABatchSurviveTheReadsOfOtherBatches(t *testing.T) {
 	defer bind.Close()
 	self := EndpointOf(netip.AddrPortFrom(netip.MustParseAddr("127.0.0.1"), port))
 	var batches []*Batch
-	for _, size := range []int{1, 8, 30, batchSize} {
+	for _, size := range []int{1, 8, 30, batchSize, WholeRead} {
 		bufs, _, _ := memory(size, bufferSize)
 		batches = append(batches, NewBatch(bufs))
 	}
@@ -70,5 +70,29 @@ func TestDatagramsOfABatchSurviveTheReadsOfOtherBatches(t *testing.T) {
 	}
 	if uncopied == 0 {
 		t.Error("all datagrams were copied")
+	}
+}
+
+func TestWholeReadTakesAllFullMessagesOfARead(t *testing.T) {
+	const datagramSize = 1452 // for an MTU of 1420
+	bind := New()
+	receivers, port, err := bind.Open(0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer bind.Close()
+	message, _, _ := memory(maxPayload/datagramSize, datagramSize)
+	for _, datagram := range message {
+		datagram[0] = typeTransport
+	}
+	const messages = readBytes / maxPayload
+	for range messages {
+		if err := bind.Send(message, EndpointOf(netip.AddrPortFrom(netip.MustParseAddr("127.0.0.1"), port))); err != nil {
+			t.Fatal(err)
+		}
+	}
+	bufs, _, _ := memory(WholeRead, 2*datagramSize)
+	if count, err := NewBatch(bufs).Receive(receivers[0]); err != nil || count != messages*len(message) {
+		t.Errorf("the batch has %d datagrams (%v), want %d", count, err, messages*len(message))
 	}
 }

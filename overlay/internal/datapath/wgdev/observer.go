@@ -47,6 +47,9 @@ func newHandshakeObserver(b conn.Bind, s *retrier) *handshakeObserver {
 	return &handshakeObserver{Bind: b, Sender: udp.SenderOf(b), retrier: s, peers: make(map[conn.Endpoint]*observedPeer)}
 }
 
+// MaxReceive passes on the limit of the wrapped bind; see udp.MaxReceiveOf.
+func (s *handshakeObserver) MaxReceive() int { return udp.MaxReceiveOf(s.Bind) }
+
 // trackEndpoints records which peer is behind each virtual endpoint. It must get the changes before the driver does.
 func (s *handshakeObserver) trackEndpoints(changes engine.Changes, endpoints map[trust.GatewayID]conn.Endpoint) {
 	s.mu.Lock()

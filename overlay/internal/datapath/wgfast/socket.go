@@ -4,6 +4,7 @@ import (
 	"errors"
 	"net"
 	"runtime"
+	"slices"
 	"time"
 
 	"golang.zx2c4.com/wireguard/conn"
@@ -21,6 +22,7 @@ type socket struct {
 	device       *Device
 	receive      conn.ReceiveFunc
 	batchSize    int           // the number of datagrams in a full batch
+	extraBuffers int           // by how many datagrams a batch may exceed batchSize
 	readToken    chan struct{} // holds one token, the right to read; closed when reading has ended
 	wake         chan struct{} // idle workers wait here; closed with readToken
 	spareWorkers int           // the number of workers that may still be started; guarded by the token
@@ -55,10 +57,22 @@ func (d *Device) serveSocket(receive conn.ReceiveFunc) {
 	}
 	s.readToken <- struct{}{}
 	r := d.newReceiver()
+	s.extraBuffers = d.extraBuffers(r.out)
 	b := s.newBatch(idleBatch)
 	for n := 0; n != readEnded; {
 		n = s.serveBatch(r, b)
 	}
+}
+
+// extraBuffers returns how many buffers a batch gets beyond the bind's BatchSize. The end of a batch usually cuts a GSO
+// packet in two, and each part costs a pass through the kernel and often an acknowledgement. A longer batch has fewer cuts.
+func (d *Device) extraBuffers(out writer) int {
+	_, isLimited := out.(deviceWriter) // a tun.Device has a batch size of its own
+	fitsExtraBuffer := int(d.mtu.Load())+overhead <= jumboFrame
+	if isLimited || !fitsExtraBuffer {
+		return 0
+	}
+	return udp.MaxReceiveOf(d.bind) - d.bind.BatchSize()
 }
 
 // runWorker serves the socket while there is a backlog, and sleeps in between.
@@ -128,7 +142,7 @@ func (s *socket) wakeWorker() {
 	}
 }
 
-// These constants size the receive buffers with Config.Compact.
+// These constants size the short receive buffers.
 const (
 	// jumboFrame is the minimum size of a buffer, in which package link reassembles up to link.MaxProbe bytes.
 	jumboFrame = 9000
@@ -146,5 +160,6 @@ func (s *socket) newBatch(compactCount int) *udp.Batch {
 		count = min(count, compactCount)
 	}
 	// The first buffer takes any datagram: a peer may have a larger MTU.
-	return udp.NewBatch(append(buffers(1, maxPacket), buffers(count-1, size)...))
+	// The extra buffers are short, because the garbage collector counts even the pages that are never used.
+	return udp.NewBatch(slices.Concat(buffers(1, maxPacket), buffers(count-1, size), buffers(s.extraBuffers, jumboFrame)))
 }
