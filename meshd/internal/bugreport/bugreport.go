@@ -96,11 +96,10 @@ func (r *Report) Write(w io.Writer, anonymise bool) error {
 	if len(r.missing) > 0 {
 		files = append(files, file{"missing.txt", strings.Join(r.missing, "\n") + "\n"})
 	}
-	names := findNames(files)
-	redact := newRedactor(r.secrets, names.ids()).redact // the IDs are exempt from redaction
+	redact := newRedactor(r.secrets, findNames(files, idPattern).ids()).redact // the IDs are exempt from redaction
 	rewrite := redact
 	if anonymise {
-		a := anonymiser{names: names, key: r.key, hosts: make(map[string]string)}
+		a := anonymiser{names: findNames(files, namePatterns...), key: r.key, hosts: make(map[string]string)}
 		rewrite = func(text string) string { return a.anonymise(redact(text)) }
 	}
 	zipped := gzip.NewWriter(w)

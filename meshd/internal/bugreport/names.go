@@ -5,19 +5,25 @@ import (
 	"os"
 	"regexp"
 	"strings"
+	"sync"
 )
 
 // names maps each name and ID of a report, in lower case, to its pseudonym, such as "site-2" or "id-1".
 type names map[string]string
 
+// namePattern finds the names of one kind.
+type namePattern struct {
+	kind    string
+	pattern *regexp.Regexp
+}
+
+var idPattern = namePattern{"id", regexp.MustCompile(`"id": "([0-9a-f]{32,})"`)}
+
 // namePatterns find names at the places where the files say what kind of name follows, such as site=berlin in a log line.
 // Such places are in JSON, in log lines, in the ACL, in the configuration and in paths. The anonymiser then replaces each
 // name wherever it occurs. The first pattern that finds a name decides the kind in its pseudonym.
-var namePatterns = []struct {
-	kind    string
-	pattern *regexp.Regexp
-}{
-	{"id", regexp.MustCompile(`"id": "([0-9a-f]{32,})"`)},
+var namePatterns = []namePattern{
+	idPattern,
 	{"mesh", regexp.MustCompile(`(?:"mesh": \{\s*"name": "|"mesh":"|\bmesh=)([\w.-]+)`)},
 	{"site", regexp.MustCompile(`(?:"site": ?"|\bsite[=:])([\w.-]+)`)},
 	{"gateway", regexp.MustCompile(`(?:"(?:gateway|peer|relay)": ?"|\b(?:gateway|peer|relay)=)([\w.-]+)`)},
@@ -32,8 +38,26 @@ var namePatterns = []struct {
 
 var isAddress = regexp.MustCompile(`^\d+\.\d+\.\d+\.\d+$`)
 
-// findNames collects the names and IDs in the files, and the name of this host. It numbers them within each kind.
-func findNames(files []file) names {
+// search returns the names that the pattern finds in the files, in their order.
+func (p namePattern) search(files []file) (found []string) {
+	for _, f := range files {
+		for _, m := range p.pattern.FindAllStringSubmatch(f.text, -1) {
+			found = append(found, strings.Join(m[1:], "")) // only one group of a pattern matches
+		}
+	}
+	return found
+}
+
+// findNames collects what the patterns find in the files, and the name of this host. It numbers the names within each kind.
+func findNames(files []file, patterns ...namePattern) names {
+	// Each pattern reads the whole report, which has megabytes with a long log or a large ACL.
+	matches := make([][]string, len(patterns))
+	var searches sync.WaitGroup
+	for i, p := range patterns {
+		searches.Go(func() { matches[i] = p.search(files) })
+	}
+	searches.Wait()
+
 	found := make(names)
 	count := make(map[string]int) // the number of names so far, by kind
 	add := func(kind, name string) {
@@ -43,13 +67,10 @@ func findNames(files []file) names {
 			found[name] = fmt.Sprint(kind, "-", count[kind])
 		}
 	}
-	for _, p := range namePatterns {
-		for _, f := range files {
-			for _, m := range p.pattern.FindAllStringSubmatch(f.text, -1) {
-				name := strings.Join(m[1:], "") // only one group of a pattern matches
-				if !found.isShortID(name) {
-					add(p.kind, name)
-				}
+	for i, p := range patterns {
+		for _, name := range matches[i] {
+			if !found.isShortID(name) {
+				add(p.kind, name)
 			}
 		}
 	}
