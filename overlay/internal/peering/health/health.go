@@ -36,6 +36,8 @@ const (
 	// watchFor is how long the counters of a peer are read after the last packet to that peer. The first packet after each
 	// probe causes a call of Used, so watchFor exceeds the longest interval between the probes of a path in use.
 	watchFor = 30 * time.Second
+	// afterOverload is how long missing answers prove nothing after an overload, because the handshakes have backed off.
+	afterOverload = 20 * time.Second
 )
 
 // allowLargeDatagrams is the fix in the warnings about an MTU black hole. Its size is the smallest of mtu.ProbeSizes,
@@ -76,6 +78,8 @@ type Monitor struct {
 	tunnels  map[trust.GatewayID]tunnel
 	seeClone map[trust.GatewayID]struct{} // the peers that report a second machine with the keys of this gateway
 	rechecks map[trust.GatewayID]struct{} // the peers that runRechecks probes next
+
+	overloaded time.Time // when check has last seen this gateway overloaded
 }
 
 // New returns a Monitor.
@@ -231,7 +235,10 @@ func (m *Monitor) check(id trust.GatewayID, stats map[trust.ExchangeKey]wgdev.Pe
 		m.used[id] = now // the device has sent more, so the peer stays watched
 	}
 	s.path = p.Via
-	if m.cfg.Control.Overloaded() { // the missing answers may wait in this gateway's own queues
+	if m.cfg.Control.Overloaded() {
+		m.overloaded = now
+	}
+	if now.Sub(m.overloaded) < afterOverload { // the missing answers may wait in this gateway's own queues
 		s.restartTimers()
 	}
 	v := s.observe(st, now)

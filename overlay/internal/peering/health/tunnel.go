@@ -48,12 +48,14 @@ func (m *Monitor) Tunnel(id trust.GatewayID) Tunnel {
 }
 
 // Replied handles a valid probe reply. noTunnel says that the reply has NoTunnelFlag. The first reply of a peer usually
-// has that flag, so Replied schedules another probe, and sets OneWay only if the flag persists for recheckAfter.
+// has that flag, so Replied sets OneWay only if the flag persists for recheckAfter. A peer with traffic gets another probe
+// for that purpose, and an idle peer its regular probe.
 func (m *Monitor) Replied(id trust.GatewayID, noTunnel bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	t := m.tunnels[id]
 	t.lastReport = time.Now()
+	_, used := m.used[id]
 	switch {
 	case !noTunnel:
 		t.firstReport, t.lastReport = time.Time{}, time.Time{}
@@ -61,11 +63,11 @@ func (m *Monitor) Replied(id trust.GatewayID, noTunnel bool) {
 		delete(m.rechecks, id)
 	case t.firstReport.IsZero():
 		t.firstReport = time.Now()
-		m.recheckLocked(id)
 	case time.Since(t.firstReport) >= recheckAfter+m.cfg.Control.Slack():
 		t.OneWay = true
-	default:
-		m.recheckLocked(id) // the flag has not persisted for long enough yet
+	}
+	if noTunnel && !t.OneWay && used {
+		m.recheckLocked(id)
 	}
 	m.setTunnelLocked(id, t)
 }
@@ -110,11 +112,14 @@ func (m *Monitor) recheckLocked(id trust.GatewayID) {
 
 // takeRechecks returns the peers whose recheck is due. The order is fixed, so that a simulation is reproducible from its seed.
 func (m *Monitor) takeRechecks() (due []trust.GatewayID) {
+	late := m.cfg.Control.Slack() > 0 // Idle peers wait meanwhile.
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for _, id := range slices.SortedFunc(maps.Keys(m.rechecks), trust.GatewayID.Compare) {
 		t := m.tunnels[id]
-		if pause := min(t.lastReport.Sub(t.firstReport), maxRecheckPause); time.Since(t.lastReport) < pause {
+		_, used := m.used[id]
+		pause := min(t.lastReport.Sub(t.firstReport), maxRecheckPause)
+		if time.Since(t.lastReport) < pause || late && !used {
 			m.recheckDue.Fire()
 			continue
 		}

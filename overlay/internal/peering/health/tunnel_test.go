@@ -40,6 +40,12 @@ func TestTunnelIsOneWayWhileThePeerKeepsReportingIt(t *testing.T) {
 		}
 
 		m.Replied(id, true)
+		time.Sleep(time.Minute) // virtual
+		expect("the first reply of an idle peer", false, 0)
+		m.Replied(id, false)
+
+		m.Used(id)
+		m.Replied(id, true)
 		expect("the first reply", false, 0)
 		m.Replied(id, false)
 		time.Sleep(time.Minute) // virtual
@@ -75,6 +81,7 @@ func TestRechecksOfALastingReportBackOff(t *testing.T) {
 			m.Replied(id, true)
 			m.Probed(id)
 		}
+		m.Used(id)
 		m.Replied(id, true)
 		time.Sleep(time.Minute) // virtual
 		if n := probes.Load(); n < 6 || n > 12 {

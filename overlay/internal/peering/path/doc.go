@@ -75,14 +75,14 @@
 //	  if active              a fifth of the path interval                           peer.interval
 //	  if an end is a leaf    at least 10 s, unless active                           peer.busyInterval
 //	  if watched             W × 10 ms, from 250 to 500 ms; at least N × 2.5 ms     peer.watchedInterval
-//	  if idle                (N - 32) × 1.25 s, at least the path interval          peer.idleInterval
+//	  if idle                N × 1.25 s, at least the path interval                 peer.idleInterval
 //	  if idle and metered    N × 10 s, at least 1 min                               peer.meteredInterval
 //	  to the reflector       1 s; up to 5 s if all is idle, 25 s if metered         peer.intervalAsReflector
 //	probe of a backup        3 path intervals, at most 25 s; longer if idle         peer.interval
 //	probe of a dead address  a quarter of the outage, from 5 s to N × 300 ms        address.deadInterval
 //	  if unused              5 s, and at random up to N × 600 ms more               peer.interval
 //	  after a hint           1 s, for 3 s                                           peer.probeRepeatedly
-//	NAT keepalive            25 s after the last probe or keepalive                 address.keepaliveDue
+//	NAT keepalive            20 to 25 s after the last probe or keepalive           address.keepaliveDue
 //	reply timeout            2 RTT, from 1 to 5 s                                   address.replyTimeout
 //	  if watched             RTT + 3 deviations, at least 150 ms                    address.replyTimeout
 //	gap within a burst       200 ms; 30 ms if watched                               address.burstInterval
@@ -93,6 +93,7 @@
 //	hold-down of a defect    30 s, doubling up to 1 h                               address.setDefect
 //	  if blocked             starts at 15 s after a failed test, else at 2 min      address.block
 //	relay search             after 750 ms, then 2 s, doubling up to 10 min          peer.searchRelays
+//	  for a new peer         after the first replies of other new peers             peer.startingUntil
 //	second source port       after 10 s of silence                                  peer.probeAroundStuckFlow
 //	comparison               80 probes, 150 ms apart; then a pause of 30 s or more  peer.comparisonStep
 //	  if traffic is light    after 15 s of loss or latency, and 450 ms apart        peer.considerComparison
@@ -109,7 +110,7 @@
 //
 // While a peer is unreachable, the retry interval overrides every longer timer of the table above: each address of the
 // peer is probed, and relays are searched, at least once in that interval (peer.limitPauses). The interval of an unused
-// peer is at least that of an idle path, until a packet is sent to the peer. A peer that has never
+// peer is at least (N - 32) × 1.25 s, until a packet is sent to the peer. A peer that has never
 // answered keeps the longer timers for its addresses, and its relays are searched once a minute.
 //
 // No other check can use up the tokens of these probes:

@@ -35,9 +35,9 @@ func (pe *peer) spacedIfUnused(d time.Duration, now time.Time) time.Duration {
 	case !pe.unused(now):
 		return d
 	case now.Sub(pe.downSince) >= longOutage:
-		return max(d, longOutageFactor*pe.prober.idleSpacing())
+		return max(d, longOutageFactor*pe.prober.retrySpacing())
 	}
-	return max(d, pe.prober.idleSpacing())
+	return max(d, pe.prober.retrySpacing())
 }
 
 // hasAnswered reports whether the peer has answered in this run, or directly in the previous run.

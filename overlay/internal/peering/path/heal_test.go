@@ -2,6 +2,7 @@ package path
 
 import (
 	"fmt"
+	"math"
 	"math/rand/v2"
 	"net/netip"
 	"slices"
@@ -179,6 +180,7 @@ func (h *host) keepBusy() {
 	defer h.prober.mu.Unlock()
 	for _, pe := range h.prober.peers {
 		pe.lastUsed = time.Now().AddDate(1, 0, 0)
+		pe.confirmedUses = math.MaxUint64 // as if a packet followed each probe
 	}
 }
 

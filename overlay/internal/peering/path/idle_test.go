@@ -53,6 +53,57 @@ func TestIdlePathRestsAndIsKeptOpen(t *testing.T) {
 	})
 }
 
+// starOf returns a running host with a path to some peers, and all hosts. The peers only answer.
+func starOf(t *testing.T, peers int, traits Traits) (*host, []*host) {
+	hosts := newNetwork(t).group(0, peers+1)
+	centre := hosts[0]
+	centre.prober.cfg.Untranslated = func(netip.AddrPort) bool { return true }
+	centre.net.run(centre)
+	for _, h := range hosts[1:] {
+		centre.knows(h)
+		centre.prober.SetTraits(h.id, traits)
+	}
+	pass(5 * time.Minute)
+	return centre, hosts
+}
+
+func TestIdleGatewaySendsAProbeASecondAtAnySize(t *testing.T) {
+	t.Parallel()
+	for _, peers := range []int{10, 32, 40, 100} {
+		synctest.Test(t, func(t *testing.T) {
+			centre, _ := starOf(t, peers, Traits{})
+			if rate := float64(probesIn(centre, 10*time.Minute)) / 600; rate < 0.7 || rate > 1.15 {
+				t.Errorf("%.2f probes a second to %d peers", rate, peers)
+			}
+		})
+	}
+}
+
+func TestPeerOfThePreviousReleaseGetsTheProbesThatItExpects(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		centre, hosts := starOf(t, 20, Traits{Previous: true})
+		if got := centre.prober.Interval(hosts[1].id); got != minPathInterval {
+			t.Errorf("probed every %v, want %v", got, minPathInterval)
+		}
+	})
+}
+
+func TestSinglePacketCostsOneProbe(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		const peers = 100
+		centre, hosts := starOf(t, peers, Traits{})
+		for _, h := range hosts[1:] {
+			centre.prober.Used(h.id)
+		}
+		const reflections = uint64(busyFor / reflectorInterval)
+		if got := probesIn(centre, busyFor); got < peers || got > peers+reflections+10 {
+			t.Errorf("%d probes, want one for each of %d peers and %d to the reflector", got, peers, reflections)
+		}
+	})
+}
+
 func TestPathWithAnotherWayIsMissedAtOnceWhileInUse(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -119,7 +170,7 @@ func TestLookoutIsRelieved(t *testing.T) {
 
 func TestSuspicionHasTheNeighboursAskedButNotWithoutEnd(t *testing.T) {
 	t.Parallel()
-	for strangers, want := range map[int][]int{0: {2}, 400: {2, 4, 5, 6}} {
+	for strangers, want := range map[int][]int{30: {2, 4, 5, 6}, 400: {2, 4, 5, 6}} {
 		synctest.Test(t, func(t *testing.T) {
 			n := newNetwork(t)
 			a := n.add(3, Config{Self: gatewayID(3)}, "192.0.2.3:51820")

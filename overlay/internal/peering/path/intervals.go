@@ -71,7 +71,7 @@ const (
 func (pe *peer) interval(a *address, now time.Time) time.Duration {
 	var d time.Duration
 	isRival := func(other *address) bool { return other != a && other.validated }
-	onlyAddress := pe.unused(now) && !slices.ContainsFunc(pe.addresses, isRival) // There are no RTTs to compare.
+	onlyAddress := !pe.usedAsRelay && !slices.ContainsFunc(pe.addresses, isRival) // There are no RTTs to compare.
 	switch {
 	case a.dead && pe.unused(now) && !pe.metered():
 		// The interval is random, because otherwise no gateway of a large mesh would probe for minutes after a partition.

@@ -1,6 +1,7 @@
 package path
 
 import (
+	"slices"
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/support/budget"
@@ -65,7 +66,37 @@ func (r *rttRange) spread() time.Duration {
 }
 
 // margin returns how much longer than usual a reply of an overloaded peer may take.
-func (r *rttRange) margin() time.Duration { return min(spreadFactor*r.spread(), maxSpreadMargin) }
+func (a *address) margin() time.Duration {
+	spread := max(a.recent.spread(), a.peer.prober.slowPeers.delay(time.Now()))
+	return min(spreadFactor*spread, maxSpreadMargin)
+}
+
+// slowPeers has the last late replies of three different peers, the oldest first. If several peers are overloaded, as when
+// a whole mesh starts, then a silent peer is probably overloaded too, although its own replies have been fast.
+type slowPeers [3]lateReply
+
+type lateReply struct {
+	from   *peer
+	queued time.Duration
+	at     time.Time
+}
+
+func (s *slowPeers) add(r lateReply) {
+	replaced := max(0, slices.IndexFunc(s[:], func(old lateReply) bool { return old.from == r.from }))
+	copy(s[replaced:], s[replaced+1:])
+	s[len(s)-1] = r
+}
+
+// delay returns the longest delay of the replies, or zero unless all of them are recent.
+func (s *slowPeers) delay(now time.Time) (longest time.Duration) {
+	if now.Sub(s[0].at) > rttPeriod {
+		return 0
+	}
+	for _, r := range s {
+		longest = max(longest, r.queued)
+	}
+	return longest
+}
 
 // stretched returns the probe interval d, lengthened if either end is overloaded. A slow gateway thus gets fewer probes
 // from all its peers. The result still keeps a NAT open.
@@ -79,7 +110,11 @@ func (p *Prober) reportDelay(probe *pendingProbe, now time.Time) {
 	if probe.size != probeSize {
 		return
 	}
-	queued, ok := probe.to.recent.add(now.Sub(probe.sent), now)
+	rtt := now.Sub(probe.sent)
+	queued, ok := probe.to.recent.add(rtt, now)
+	if late := max(queued, rtt-minReplyTimeout); late > toleratedSpread { // A first reply has no base delay to compare with.
+		p.slowPeers.add(lateReply{probe.peer, late, now})
+	}
 	if ok && probe.to.relay == nil {
 		p.cfg.Control.Queued(probe.peer.id, queued)
 	}

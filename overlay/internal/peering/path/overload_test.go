@@ -67,6 +67,30 @@ func TestPeerThatAnswersLateStaysUpAndGetsFewerProbes(t *testing.T) {
 	})
 }
 
+func TestStalledPeerStaysUpWhileSeveralOthersAreSlow(t *testing.T) {
+	t.Parallel()
+	for slowPeers, staysUp := range map[int]bool{2: false, 3: true} {
+		synctest.Test(t, func(t *testing.T) {
+			n := newNetwork(t)
+			a, stalled := n.add(1, Config{}, "192.0.2.1:51820"), n.add(2, Config{}, "192.0.2.2:51820")
+			n.run(a)
+			a.knows(stalled)
+			pass(10 * time.Second)
+			for _, h := range n.group(3, slowPeers) {
+				n.setDelay(h.addrs[0].Addr().String(), 2*time.Second)
+				a.knows(h)
+			}
+			pass(5 * time.Second)
+			n.setDark("192.0.2.2", true)
+			a.prober.ProbeCurrent(stalled.id)
+			if pass(8 * time.Second); a.path(stalled).Alive != staysUp {
+				t.Errorf("with %d slow peers, the stalled peer is up: %t", slowPeers, !staysUp)
+			}
+			until(t, 30*time.Second, "its death", func() bool { return !a.path(stalled).Alive })
+		})
+	}
+}
+
 func TestPeerThatAnswersLateIsNotTakenForAFirewall(t *testing.T) {
 	inPair(t, func(n *network, a, b *host, _ func(func()) int) {
 		a.prober.mu.Lock()

@@ -48,10 +48,12 @@ type Prober struct {
 	sweep              sweep
 	reflector          reflector
 	lastNeighbourProbe time.Time     // when OnSuspicion last probed the neighbours
+	startingUntil      time.Time     // see noteFirstReply
 	nextRound          time.Time     // when the timer of Run fires
 	slack              time.Duration // the last result of Config.Control.Slack
-	comparing          []*peer       // includes the peers whose comparison is running
-	checklistGrew      bool          // an address has entered the checklist since the last round
+	slowPeers          slowPeers
+	comparing          []*peer // includes the peers whose comparison is running
+	checklistGrew      bool    // an address has entered the checklist since the last round
 
 	outstanding map[[16]byte]*pendingProbe // unanswered probes, keyed by challenge
 	sent        []*pendingProbe            // the probes of the last lossTimeout, oldest first

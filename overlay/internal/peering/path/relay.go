@@ -24,6 +24,10 @@ const (
 	// relaySearchAfter is how long a peer may be silent before relays are tried. The first reply on a high-latency
 	// path takes less time.
 	relaySearchAfter = 750 * time.Millisecond
+	// startWaitPerPeer limits how long one first reply delays the relay searches for new peers, and longestStartPerPeer
+	// limits the delay of one search.
+	startWaitPerPeer    = 50 * time.Millisecond
+	longestStartPerPeer = 500 * time.Millisecond
 	// minRelayBackoff is the backoff after the first unsuccessful search. The backoff doubles up to
 	// maxRelayBackoff.
 	minRelayBackoff = 2 * time.Second
@@ -92,13 +96,10 @@ func (p *Prober) relaySearchDelay() time.Duration { return loop.Scale(relaySearc
 // peer that is unreachable or whose path has a defect. Beyond relaysCompared relays, the searches reach a new relay in turn.
 func (p *Prober) restartRelaySearches(now time.Time) {
 	reachable := 0
-	for id := range p.relays {
-		if r := p.peers[id]; r != nil && r.leg() != nil {
-			reachable++
+	for range p.reachableRelays {
+		if reachable++; reachable > relaysCompared {
+			return
 		}
-	}
-	if reachable > relaysCompared {
-		return
 	}
 	for _, pe := range p.peers {
 		if !pe.watch.alive || pe.path.defect() != NoDefect {
@@ -138,6 +139,9 @@ func (pe *peer) setPath(to *address, now time.Time) {
 	}
 	previous := pe.path
 	pe.path = to
+	if previous == nil && to != nil && to.relay == nil {
+		pe.noteFirstReply(now)
+	}
 	if to == nil || to.relay == nil {
 		return
 	}
@@ -221,11 +225,37 @@ func (pe *peer) maySearch(now time.Time) bool {
 	mayStillAnswer := pe.path == nil && now.Sub(pe.downSince) < p.slack
 	// An overloaded gateway leaves its few probes to the direct addresses, unless traffic waits.
 	mayStillAnswer = mayStillAnswer || !pe.needed(now) && p.cfg.Control.Overloaded()
+	if starting := pe.startingUntil(now); starting.After(now) {
+		search.due = starting
+		return false
+	}
 	if !mayStillAnswer && p.cfg.Control.Allow(pe.class(now), relaySearchCost) {
 		return true
 	}
 	search.due = p.nextBatch(now)
 	return false
+}
+
+// When many gateways start together, a peer is silent because it lacks this gateway's record, and no relay helps.
+// The relay search for a new peer therefore waits while other new peers give their first direct replies.
+
+// noteFirstReply records that a peer has answered directly, for the first time in this run. The longer that has taken, the
+// longer the other new peers get.
+func (pe *peer) noteFirstReply(now time.Time) {
+	p := pe.prober
+	if !pe.withLeaf() {
+		wait := min(now.Sub(pe.downSince), time.Duration(p.gateways())*startWaitPerPeer)
+		p.startingUntil = latest(p.startingUntil, now.Add(wait))
+	}
+}
+
+// startingUntil returns the time until which a peer may be silent only because the mesh is starting.
+func (pe *peer) startingUntil(now time.Time) time.Time {
+	if pe.path != nil || pe.needed(now) || pe.withLeaf() {
+		return time.Time{}
+	}
+	longest := time.Duration(pe.prober.gateways()) * longestStartPerPeer
+	return earliest(pe.prober.startingUntil, pe.downSince.Add(longest))
 }
 
 // probeNextFallbacks makes one attempt of the relay search: it probes the peer through the next relays, and over TLS or
@@ -239,9 +269,9 @@ func (pe *peer) probeNextFallbacks(now time.Time) {
 	relays := p.relaysTo(pe)
 	count := relaysWanted
 	// If the first attempt has failed and the peer is unreachable, each further attempt tries more relays at once.
-	// The many unused peers beyond the partition of a large mesh are not worth that.
-	if search.attempts > 0 && !pe.watch.alive && pe.retryInterval(now) <= slowRetry {
-		count = relaysCompared
+	// The more unused peers may lie beyond a partition, the fewer relays each of them gets.
+	if search.attempts > 0 && !pe.watch.alive {
+		count = min(max(count, int(relaysCompared*slowRetry/pe.retryInterval(now))), relaysCompared)
 	}
 	for range min(count, len(relays)) {
 		pe.probeThroughRelay(relays[search.next%len(relays)], search.attempts, now)
@@ -290,11 +320,20 @@ func (pe *peer) keepBestRelays(now time.Time) {
 	})
 }
 
+// reachableRelays yields the relays that have a leg, in no order.
+func (p *Prober) reachableRelays(yield func(*peer) bool) {
+	for id := range p.relays {
+		if r := p.peers[id]; r != nil && r.leg() != nil && !yield(r) {
+			return
+		}
+	}
+}
+
 // relaysTo returns the reachable relays that are permitted for a peer, lowest RTT first and metered relays last.
 func (p *Prober) relaysTo(pe *peer) []*peer {
 	var out []*peer
-	for id := range p.relays {
-		if r := p.peers[id]; r != nil && r != pe && r.leg() != nil && pe.permitsRelay(r) {
+	for r := range p.reachableRelays {
+		if r != pe && pe.permitsRelay(r) {
 			out = append(out, r)
 		}
 	}
@@ -329,13 +368,11 @@ func (p *Prober) NeedsTLS() bool {
 // needsTLS implements NeedsTLS for a mesh with relays.
 func (p *Prober) needsTLS() bool {
 	overTLS := 0
-	for id := range p.relays {
-		if r := p.peers[id]; r != nil && r.leg() != nil {
-			if !r.leg().via.IsTLS() {
-				return false
-			}
-			overTLS++
+	for r := range p.reachableRelays {
+		if !r.leg().via.IsTLS() {
+			return false
 		}
+		overTLS++
 	}
 	return overTLS < relaysWanted
 }

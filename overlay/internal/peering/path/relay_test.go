@@ -190,3 +190,42 @@ func TestDirectWayIsLearntFromAProbe(t *testing.T) {
 		until(t, time.Minute, "the direct way back", a.isAt(b, b.addrs[0]))
 	})
 }
+
+// The peers of a starting mesh learn of a gateway one after the other. Only the peer that stays silent needs a relay.
+func TestRelaySearchWaitsWhileAMeshStarts(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		n := newNetwork(t)
+		hosts := n.group(0, 101)
+		a, relay, behindNAT, late := hosts[0], hosts[1], hosts[2], hosts[3:]
+		searched := make(map[trust.GatewayID]bool)
+		n.sends = func(from *host, to trust.GatewayID, addr string) {
+			if from == a && addr == via.Relayed(relay.id, to).Name().String() {
+				searched[to] = true
+			}
+		}
+		n.run(a, relay)
+		relay.knows(a)
+		relay.knows(behindNAT)
+		behindNAT.knows(relay)
+		n.run(behindNAT)
+		for _, h := range late {
+			n.setDark(h.addrs[0].Addr().String(), true)
+			a.knows(h)
+		}
+		a.knows(relay)
+		a.prober.SetRelay(relay.id, true)
+		a.prober.SetPeer(behindNAT.id, nil)
+		for _, h := range late {
+			pass(100 * time.Millisecond)
+			n.setDark(h.addrs[0].Addr().String(), false)
+			a.prober.OnProbe(h.id, h.start())
+		}
+		until(t, 10*time.Second, "a relayed path", a.isAt(behindNAT, via.Relayed(relay.id, behindNAT.id).Name()))
+		n.mu.Lock()
+		defer n.mu.Unlock()
+		if len(searched) > 1 {
+			t.Errorf("relays were searched for %d peers, want one", len(searched))
+		}
+	})
+}
