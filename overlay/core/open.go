@@ -75,9 +75,9 @@ func newMesh(ctx context.Context, cfg Config) *Mesh {
 		stopped:  make(chan struct{}),
 		finished: make(chan struct{}),
 		lans:     new(router.LANs),
-		activity: loop.NewActivity(control.Slack),
 		control:  control,
 	}
+	m.activity = loop.NewActivity(control.Slack, func() int { return m.registry.Size() }) // Only the loops call it.
 	m.trust = Trust{m}
 	m.settings.Store(new(SettingsOf(m.cfg)))
 	m.reconfiguring = make(chan struct{}, 1)

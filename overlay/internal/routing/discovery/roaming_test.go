@@ -32,7 +32,7 @@ func TestSuspendIsNoticedAndSmallStepsOfTheClockAreNot(t *testing.T) {
 func TestIdleGatewayNoticesASuspendWithItsFirstPacket(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var ahead, suspended atomic.Int64
-		activity := loop.NewActivity(nil)
+		activity := loop.NewActivity(nil, nil)
 		wall := func() time.Time { return time.Now().Add(time.Duration(ahead.Load())) }
 		go watchSuspend(t.Context(), activity, wall, func(d time.Duration) { suspended.Add(int64(d)) })
 		time.Sleep(2*loop.IdleAfter + time.Millisecond) // virtual

@@ -12,6 +12,8 @@ const (
 	// IdleAfter is the time without traffic or a change after which a gateway is idle. It exceeds the 25 s between
 	// two reports of traffic on a path.
 	IdleAfter = 30 * time.Second
+	// idlePerGateway lengthens the pause of an idle loop in a large mesh, up to Upkeep, because most passes visit all gateways.
+	idlePerGateway = 300 * time.Millisecond
 	// slackFactor multiplies Slack for a loop that polls, because there are a dozen such loops.
 	slackFactor = 4
 	// alignmentSlack keeps a loop that has woken slightly early by the wall clock from running twice.
@@ -27,19 +29,21 @@ func Aligned(d time.Duration) time.Duration {
 }
 
 // Activity knows whether a gateway is idle. Loops that poll for the consequences of traffic or of a change then
-// run only once in IdleInterval. They also slow down while the gateway is overloaded. A nil Activity is never idle.
-// Safe for concurrent use.
+// run only once in IdleInterval, or less often in a large mesh. They also slow down while the gateway is overloaded.
+// A nil Activity is never idle. Safe for concurrent use.
 type Activity struct {
-	slack func() time.Duration
+	slack    func() time.Duration
+	gateways func() int
 
 	mu      sync.Mutex    // guards the fields below
 	last    time.Time     // when Note was last called
 	resumed chan struct{} // closed by the next Note; nil until Idle needs the channel
 }
 
-// NewActivity returns an Activity that becomes idle after IdleAfter. slack is Slack, and may be nil.
-func NewActivity(slack func() time.Duration) *Activity {
-	return &Activity{slack: slack, last: time.Now()}
+// NewActivity returns an Activity that becomes idle after IdleAfter. slack is Slack, and gateways returns the size of the mesh.
+// Either may be nil.
+func NewActivity(slack func() time.Duration, gateways func() int) *Activity {
+	return &Activity{slack: slack, gateways: gateways, last: time.Now()}
 }
 
 // Slack returns what a loop adds to its pause because the gateway is overloaded.
@@ -80,11 +84,19 @@ func (a *Activity) Idle() (resumed <-chan struct{}, idle bool) {
 	return a.resumed, true
 }
 
-// Extend extends a pause below IdleInterval to the next shared wake-up if the gateway is idle. It then also returns the
+// idlePause returns the time between two passes of a loop on an idle gateway.
+func (a *Activity) idlePause() time.Duration {
+	if a.gateways == nil {
+		return IdleInterval
+	}
+	return min(max(IdleInterval, time.Duration(a.gateways())*idlePerGateway), Upkeep)
+}
+
+// Extend extends a short pause to a shared wake-up if the gateway is idle. It then also returns the
 // channel of Idle, so that the caller can end the pause early. Otherwise it returns pause, which an overload lengthens, and nil.
 func (a *Activity) Extend(pause time.Duration) (_ time.Duration, resumed <-chan struct{}) {
-	if resumed, idle := a.Idle(); idle && pause < IdleInterval {
-		return Aligned(IdleInterval), resumed
+	if resumed, idle := a.Idle(); idle && pause < a.idlePause() {
+		return Aligned(a.idlePause()), resumed
 	}
 	return pause + slackFactor*a.Slack(), nil
 }

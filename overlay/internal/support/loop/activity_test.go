@@ -9,7 +9,7 @@ import (
 
 func TestIdleLoopsShareTheirWakeUps(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		activity := NewActivity(nil)
+		activity := NewActivity(nil, nil)
 		time.Sleep(IdleAfter)
 		for range 1000 {
 			time.Sleep(rand.N(time.Minute))
@@ -27,7 +27,7 @@ func TestIdleLoopsShareTheirWakeUps(t *testing.T) {
 func TestLoopFollowsActivityWithinItsUsualPause(t *testing.T) {
 	for range 1000 {
 		synctest.Test(t, func(t *testing.T) {
-			activity := NewActivity(nil)
+			activity := NewActivity(nil, nil)
 			pause := time.Second + rand.N(2*time.Second)
 			delay := rand.N(4 * IdleAfter)
 			noted := time.Now().Add(delay)
@@ -48,9 +48,22 @@ func TestPollingSlowsDownUnderOverload(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const slack = 3 * time.Second
 		began := time.Now()
-		NewActivity(func() time.Duration { return slack }).Sleep(t.Context(), time.Second)
+		NewActivity(func() time.Duration { return slack }, nil).Sleep(t.Context(), time.Second)
 		if slept := time.Since(began); slept != time.Second+slackFactor*slack {
 			t.Errorf("slept for %v, want %v", slept, time.Second+slackFactor*slack)
 		}
 	})
+}
+
+func TestIdleLoopsOfALargeMeshRunLessOften(t *testing.T) {
+	for gateways, want := range map[int]time.Duration{2: IdleInterval, 100: 30 * time.Second, 1000: Upkeep} {
+		synctest.Test(t, func(t *testing.T) {
+			activity := NewActivity(nil, func() int { return gateways })
+			time.Sleep(IdleAfter)
+			began := time.Now()
+			if activity.Sleep(t.Context(), time.Second); time.Since(began) != want {
+				t.Errorf("%d gateways: slept for %v, want %v", gateways, time.Since(began), want)
+			}
+		})
+	}
 }
