@@ -127,6 +127,7 @@ func (m *Mesh) openPort(ctx context.Context) (*link.Port, error) {
 func (m *Mesh) openHost() (router.Host, error) {
 	return m.platform.openHost(router.Config{
 		Report:      m.report,
+		Activity:    m.activity,
 		Port:        m.port,
 		LANs:        m.lans,
 		Listener:    events{m},

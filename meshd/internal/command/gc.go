@@ -19,6 +19,9 @@ const (
 	// The control plane is quiet while it allocates less than quietBytes in each gcWindow.
 	gcWindow   = 5 * time.Second
 	quietBytes = 4 << 20 // about one collection at quietGCPercent
+	// A process that waits for the CPU allocates slowly too, and cannot afford more collections. A slow collection shows that.
+	starvedCollection = 500 * time.Millisecond
+	starvedPause      = time.Minute
 )
 
 // The daemon uses startGCPercent for its first startTime, while the heap grows from nothing. Packets would wait for
@@ -37,8 +40,13 @@ func paceCollector(ctx context.Context) {
 		for before := allocatedBytes(); sleep.For(ctx, gcWindow) == nil && allocatedBytes()-before >= quietBytes; {
 			before = allocatedBytes()
 		}
-		debug.SetGCPercent(quietGCPercent)
+		began := time.Now()
 		debug.FreeOSMemory()
+		if time.Since(began) > starvedCollection {
+			_ = sleep.For(ctx, starvedPause) // the loop tests ctx
+			continue
+		}
+		debug.SetGCPercent(quietGCPercent)
 		for last := (time.Time{}); awaitCollection(ctx) && time.Since(last) >= gcWindow; {
 			last = time.Now()
 		}

@@ -12,6 +12,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/fdset"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
 	"github.com/planetmesh/planetmesh/overlay/meshtypes"
 )
@@ -143,6 +144,7 @@ type Listener interface {
 // Config is the configuration of a Host.
 type Config struct {
 	Report   *telemetry.Reporter
+	Activity *loop.Activity // may be nil
 	Port     Port
 	LANs     *LANs
 	Listener Listener

@@ -77,6 +77,10 @@ func lostBetween(last, now packetTotals, blocked bool) bool {
 // countOnLoss takes a sample for m, and installs or removes the transit counters accordingly. It reports whether these
 // counters are needed. failing says that they show drops.
 func (h *kernel) countOnLoss(m *lossMonitor, failing bool) bool {
+	if h.cfg.Activity.Slack() > 0 { // The packets that wait for a late gateway look lost, and the counters would delay it further.
+		m.samples = m.samples[:0]
+		return m.counting
+	}
 	totals, err := h.packetTotals()
 	suspected := err == nil && m.suggestsLoss(totals, h.fw.blocked.Load())
 	if suspected || failing {
