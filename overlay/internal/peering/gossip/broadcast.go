@@ -41,7 +41,8 @@ func (g *Gossip) runBroadcasts(ctx context.Context) {
 
 // sendBroadcasts sends one member as many broadcasts as fit into a packet.
 func (g *Gossip) sendBroadcasts(peer trust.GatewayID) {
-	limit := retransmitLimit(g.cfg.Tuning.Retransmit, g.cfg.Crowd.Size())
+	members := g.cfg.Crowd.Size()
+	limit := func(length int) int { return retransmitLimit(g.cfg.Tuning.Retransmit, members, length) }
 	messages := g.queue.take(MaxPacket-compoundOverhead, limit, time.Now())
 	if len(messages) == 0 {
 		return

@@ -9,7 +9,7 @@ import (
 // packets takes n packets with room for one message of three letters each.
 func packets(q *queue, n, limit int, now time.Time) (sent []string) {
 	for range n {
-		for _, m := range q.take(3+broadcastOverhead, limit, now) {
+		for _, m := range q.take(3+broadcastOverhead, always(limit), now) {
 			sent = append(sent, string(m))
 		}
 	}
@@ -40,16 +40,16 @@ func TestQueueFillsPacketsWithWhatFits(t *testing.T) {
 	q.add("s", []byte("small"))
 	q.add("l", make([]byte, 1000))
 	q.add("l2", make([]byte, 1001))
-	if got := q.take(1010, 9, time.Now()); len(got) != 1 || len(got[0]) != 1001 {
+	if got := q.take(1010, always(9), time.Now()); len(got) != 1 || len(got[0]) != 1001 {
 		t.Errorf("got %d messages, want the newest alone", len(got))
 	}
-	if got := q.take(1011, 9, time.Now()); len(got) != 2 || len(got[0]) != 1000 || string(got[1]) != "small" {
+	if got := q.take(1011, always(9), time.Now()); len(got) != 2 || len(got[0]) != 1000 || string(got[1]) != "small" {
 		t.Errorf("got %d messages, want the large one and the small one", len(got))
 	}
 	for i := range 2 * maxMessages {
 		q.add(string(rune('A'+i)), []byte("x"))
 	}
-	if got := len(q.take(MaxPacket, 9, time.Now())); got != maxMessages {
+	if got := len(q.take(MaxPacket, always(9), time.Now())); got != maxMessages {
 		t.Errorf("%d messages in a packet, want %d", got, maxMessages)
 	}
 }
@@ -69,5 +69,32 @@ func TestQueueForgetsWhatWasSentLongAgo(t *testing.T) {
 	q.add("b", []byte("new"))
 	if got := packets(&q, 3, 99, now.Add(broadcastLife+1)); !slices.Equal(got, []string{"new", "new", "new"}) {
 		t.Errorf("got %v, want the new message alone", got)
+	}
+}
+
+func TestQueueForgetsWhatNewerMessagesKeepWaiting(t *testing.T) {
+	var q queue
+	now := time.Now()
+	q.add("a", []byte("old"))
+	for end := now.Add(longestWait + time.Second); !now.After(end); now = now.Add(time.Second) {
+		q.add("b", []byte("new"))
+		packets(&q, 1, 1, now)
+	}
+	if got := packets(&q, 1, 1, now); len(got) > 0 {
+		t.Errorf("got %v, want nothing", got)
+	}
+}
+
+// always is a limit of copies for any length.
+func always(copies int) func(int) int { return func(int) int { return copies } }
+
+func TestLongMessagesGetFewerCopies(t *testing.T) {
+	const revocation, record = 400, 800
+	for members, want := range map[int][2]int{8: {6, 6}, 32: {12, 8}, 100: {18, 10}, 717: {18, 12}} {
+		multiplier := defaultTuning.Retransmit
+		got := [2]int{retransmitLimit(multiplier, members, revocation), retransmitLimit(multiplier, members, record)}
+		if got != want {
+			t.Errorf("%d members: got %v copies, want %v", members, got, want)
+		}
 	}
 }
