@@ -81,6 +81,7 @@ func (m *Mesh) buildStreams(e events) (err error) {
 		Refused:   e.streamRefused,
 		Handlers: map[byte]stream.Handler{
 			stream.TypeAntiEntropy: e.antiEntropyStream,
+			stream.TypeContents:    e.contentsStream,
 			stream.TypeGossip:      e.gossipStream,
 			stream.TypeAPI:         e.apiStream,
 			stream.TypeDirectory:   e.directoryStream,

@@ -73,6 +73,7 @@ func traitsOf(r *record.Record) path.Traits {
 		Metered:      r.Capabilities&record.Metered != 0,
 		Leaf:         c.Leaf,
 		ServesLeaves: r.Serves(),
+		Previous:     r.Capabilities&record.ComparesContents == 0,
 
 		LacksRelayRole: !peers.Relays(r),
 	}

@@ -21,7 +21,7 @@ type simulatorView struct{ m *Mesh }
 
 func (i simulatorView) ID() GatewayID             { return i.m.self.ID }
 func (i simulatorView) Records() []*record.Record { return i.m.registry.All() }
-func (i simulatorView) Summary() [32]byte         { return i.m.registry.Summary() }
+func (i simulatorView) Summary() [32]byte         { return i.m.registry.Contents().Summary() }
 func (i simulatorView) Device() wgdev.Device      { return i.m.device }
 func (i simulatorView) Desired() engine.Desired   { return i.m.reconciler.Desired() }
 func (i simulatorView) SendGossip(peer GatewayID, b []byte) error {

@@ -60,12 +60,7 @@ func (e events) RecordAccepted(r *record.Record, from peers.Source) {
 	m.membership.RecordAccepted(r)
 	m.connsync.RecordAccepted(r)
 	m.acl.NoteIssuer(r)
-	// The ACL service fetches a newer ACL or newer lists of signers, which the record may advertise. The service also
-	// notifies the gateways that have gone back to an older ACL, as after a restore from a backup.
-	advertisesPolicy := r.Policy != (trust.PolicyStamp{}) || r.Signers != (record.SignerDigests{})
-	if advertisesPolicy || len(m.registry.RolledBack()) > 0 {
-		m.acl.Trigger()
-	}
+	m.acl.NoteRecord(r)
 	if r.Chain.Certificate.Gateway == m.self.Certificate().Gateway { // another machine may have replaced this gateway
 		m.publisher.CheckMembership()
 	}
@@ -75,10 +70,7 @@ func (e events) RecordAccepted(r *record.Record, from peers.Source) {
 	} else {
 		m.saver.Stale.Fire() // a crash may lose the change
 	}
-	catchesUp := from == peers.FromAntiEntropy && !m.antiEntropy.Synced() // the first exchange fetches what all peers have
-	if !catchesUp {
-		m.broadcaster.ForwardRecord(r, from)
-	}
+	m.broadcaster.ForwardRecord(r, from)
 }
 
 func (e events) LeafAccepted(r *record.Record) { e.m.leaves.LeafAccepted(r) }
@@ -161,11 +153,8 @@ func (e events) PeerAlive(id GatewayID, alive bool) {
 	e.m.teardown.PeerAlive(id, alive)
 	if alive {
 		e.m.membership.PeerUp(id)
-		// The ACL service can fetch the peer's signer lists now, or tell the peer that it has gone back to an older ACL.
-		r, known := e.m.registry.Get(id)
-		hasSignerLists := known && r.Signers != (record.SignerDigests{})
-		if hasSignerLists || len(e.m.registry.RolledBack()) > 0 {
-			e.m.acl.Trigger()
+		if r, known := e.m.registry.Get(id); known {
+			e.m.acl.NoteRecord(r)
 		}
 		return
 	}
@@ -360,6 +349,9 @@ func (e events) streamPath(id GatewayID) (via.Path, bool) {
 
 func (e events) antiEntropyStream(_ context.Context, peer GatewayID, s stream.Stream) {
 	e.m.antiEntropy.Serve(peer, s)
+}
+func (e events) contentsStream(_ context.Context, peer GatewayID, s stream.Stream) {
+	e.m.antiEntropy.ServeContents(peer, s)
 }
 func (e events) directoryStream(_ context.Context, peer GatewayID, s stream.Stream) {
 	e.m.leaves.ServeDirectory(peer, s)

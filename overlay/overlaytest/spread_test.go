@@ -11,13 +11,19 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 	"github.com/planetmesh/planetmesh/overlay/core"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/policydb"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 )
 
 // inQuietWorld runs a test in a world whose gateways have converged, and have finished the work of their start.
 func inQuietWorld(t *testing.T, gateways int, test func(*testing.T, *World)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
-		w := NewWorld(t, WorldOptions{Gateways: gateways, Network: Options{Link: Link{Delay: 20 * time.Millisecond}, Seed: 1}})
+		w := NewWorld(t, WorldOptions{
+			Gateways: gateways, Network: Options{Link: Link{Delay: 20 * time.Millisecond}, Seed: 1},
+			Configure: func(g *Gateway, c *core.Config) { // Like meshd, each gateway publishes a name.
+				c.Names.Hosts = []core.HostName{{Name: "host", Addr: g.Prefixes[0].Addr().Next()}}
+			},
+		})
 		defer w.Close()
 		w.StartAll()
 		w.MustConverge(2 * time.Minute)
@@ -60,30 +66,58 @@ func mustSetPolicy(t *testing.T, w *World, port int, limit time.Duration) {
 	testwait.Within(t, limit, "all gateways enforce the ACL", func() bool { return len(issuer.Policy().Behind) == 0 })
 }
 
-func TestAcknowledgementsOfAnACLAreNotGossiped(t *testing.T) {
+func TestChangeOfTheACLCostsTheSameInAnyMesh(t *testing.T) {
 	testwait.Slow(t)
 	t.Parallel()
-	const gateways, window = 24, 90 * time.Second
-	inQuietWorld(t, gateways, func(t *testing.T, w *World) {
-		bytesOf := func(action func()) int {
-			before, end := w.Network().Stats().Bytes, time.Now().Add(window)
-			action()
-			time.Sleep(time.Until(end))
-			return int(w.Network().Stats().Bytes-before) / gateways
-		}
-		bytesOf(func() { mustSetPolicy(t, w, 1, 10*time.Second) })
-		change := bytesOf(func() { mustSetPolicy(t, w, 2, 3*time.Second) })
-		for _, g := range w.Gateways() {
-			if behind := g.mesh.Trust().Policy().Behind; len(behind) > 0 {
-				t.Errorf("%s has not seen the acknowledgements of %v", g.Name, behind)
+	for _, gateways := range []int{8, 32} {
+		inQuietWorld(t, gateways, func(t *testing.T, w *World) {
+			const window, limit = 90 * time.Second, 20_000 // The issuer's share counts too.
+			bytesOf := func(action func()) int {
+				before, end := w.Network().Stats().Bytes, time.Now().Add(window)
+				action()
+				time.Sleep(time.Until(end))
+				return int(w.Network().Stats().Bytes-before) / gateways
+			}
+			bytesOf(func() { mustSetPolicy(t, w, 1, 10*time.Second) })
+			cost := bytesOf(func() { mustSetPolicy(t, w, 2, 3*time.Second) }) - bytesOf(func() {})
+			if t.Logf("a change costs each of %d gateways %d bytes", gateways, cost); cost > limit {
+				t.Errorf("want %d bytes at most", limit)
+			}
+		})
+	}
+}
+
+// Only the issuers get the acknowledgements, and a crash can lose them there.
+func TestEveryGatewayKnowsWhoLacksTheACL(t *testing.T) {
+	testwait.Slow(t)
+	t.Parallel()
+	inQuietWorld(t, 12, func(t *testing.T, w *World) {
+		issuer, off := w.Gateway(0), w.Gateway(11)
+		expect := func(when string, g *Gateway) {
+			t.Helper()
+			if behind := g.mesh.Trust().Policy().Behind; !slices.Equal(behind, []string{off.Name}) {
+				t.Errorf("%s, %s says that %v lack the ACL, want %s", when, g.Name, behind, off.Name)
 			}
 		}
-		// Gossip would send each gateway's record of more than 500 bytes twelve times.
-		const limit = 20_000 + gateways*2_000
-		cost := change - bytesOf(func() {})
-		if t.Logf("a change costs each gateway %d bytes", cost); cost > limit {
-			t.Errorf("want %d bytes at most", limit)
+		for port := range 2 * state.CacheBurst { // Later records are not written at once.
+			mustSetPolicy(t, w, 1+port, 10*time.Second)
+			time.Sleep(5 * time.Second)
 		}
+		off.Crash()
+		if err := issuer.mesh.Trust().SetPolicy("deny from any to any tcp 23\n"); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(5 * time.Second)
+		expect("after a change", issuer)
+		expect("after a change", w.Gateway(1))
+		issuer.Crash()
+		time.Sleep(30 * time.Second)
+		expect("without the issuer", w.Gateway(2))
+		if err := issuer.Start(); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(10 * time.Second)
+		expect("after its crash", issuer)
 	})
 }
 

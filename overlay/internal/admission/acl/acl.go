@@ -48,21 +48,22 @@ type Host interface {
 
 // Config has the dependencies of a Service.
 type Config struct {
-	Self        *state.Identity
-	Report      *telemetry.Reporter
-	Registry    Registry
-	Revocations Revocations
-	Signers     Signers
-	Policies    Policies
-	Peers       *peers.Table
-	API         *peerapi.API
-	Reconciler  Reconciler
-	Host        Host
-	Meter       *Meter
-	Strict      bool // overlay.Config.Strict
-	Membership  *membership.Service
-	Listener    Listener
-	Stopped     <-chan struct{} // closed when the mesh has ended
+	Self             *state.Identity
+	Report           *telemetry.Reporter
+	Registry         Registry
+	Revocations      Revocations
+	Signers          Signers
+	Policies         Policies
+	Peers            *peers.Table
+	API              *peerapi.API
+	Reconciler       Reconciler
+	Host             Host
+	Meter            *Meter
+	Acknowledgements Acknowledgements
+	Strict           bool // overlay.Config.Strict
+	Membership       *membership.Service
+	Listener         Listener
+	Stopped          <-chan struct{} // closed when the mesh has ended
 }
 
 // Service keeps the ACL of this gateway current. Safe for concurrent use.
@@ -71,6 +72,7 @@ type Service struct {
 	trigger  loop.Trigger                   // wakes Run
 	compared map[trust.GatewayID]comparison // the state at the last fetch of each peer's signer lists; only Run uses the map
 
+	lagging  lagging
 	changes  changes
 	attached atomic.Pointer[func() []string] // describes the attached peers of this gateway; see SetAttachedDescriber
 
@@ -88,6 +90,7 @@ func New(cfg Config) *Service {
 	return &Service{
 		cfg: cfg, trigger: loop.NewTrigger(), compared: make(map[trust.GatewayID]comparison),
 		fetchedRules: make(map[trust.GatewayID][]string), issuers: make(map[trust.IssuingKey]knownIssuer),
+		lagging: lagging{asking: make(chan struct{}, 1)},
 		changes: changes{trigger: loop.NewTrigger(), started: time.Now()},
 	}
 }

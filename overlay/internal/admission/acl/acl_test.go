@@ -81,10 +81,16 @@ func newService(t *testing.T, l *peerstest.Local, network peerapitest.Network) (
 	s = New(Config{
 		Self: l.Self, Report: l.Report, Registry: l.Registry, Peers: l.Table, API: api, Membership: members, Listener: listener{calls},
 		Revocations: l.Revocations, Signers: l.Signers, Policies: l.Policies,
-		Reconciler: grants{l}, Host: enforcing{},
+		Reconciler: grants{l}, Host: enforcing{}, Acknowledgements: unanswered{},
 	})
 	return s, calls
 }
+
+// unanswered is an Acknowledgements whose requests bring no record.
+type unanswered struct{}
+
+func (unanswered) AskGateways(context.Context, []*record.Record) {}
+func (unanswered) AskIssuer(context.Context)                     {}
 
 func TestStatusNamesAGatewayThatSkipsADenyRule(t *testing.T) {
 	for text, want := range map[string][]string{"deny from any to any tcp 23\n": {"gw-two"}, "deny from any to dns\n": nil} {

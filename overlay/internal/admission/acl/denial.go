@@ -30,7 +30,7 @@ func (s *Service) Denial(ctx context.Context, f meshtypes.Flow) (_ meshtypes.Ver
 	hasLocalACL := at.Capabilities&record.HasLocalACL != 0
 	switch {
 	case !hasLocalACL && at.Policy == (trust.PolicyStamp{}): // The destination has no ACL at all.
-	case !hasLocalACL && at.Policy == signed.Stamp && registry.SameOrganisation(at):
+	case !hasLocalACL && !at.Policy.After(signed.Stamp) && registry.SameOrganisation(at): // Its record may lack an acknowledgement.
 		v, err := s.match(signed.Rules, flow, s.cfg.Reconciler.Site().Self, s.member(at))
 		v.Gateway = at.Chain.Certificate.Gateway
 		v.Organisation = registry.OrganisationOf(at)

@@ -30,6 +30,17 @@ const (
 	firstFetch = 3 * time.Second
 )
 
+// NoteRecord schedules a pass of Run, if a new record or a peer that has come up may give it work: a newer ACL or other
+// signer lists to fetch, or a gateway that has gone back to an older ACL and must be told.
+func (s *Service) NoteRecord(r *record.Record) {
+	current := s.cfg.Policies.Current()
+	otherPolicy := r.Policy != current.Stamp && s.cfg.Registry.SameOrganisation(r)
+	unsettled := current.Raw == nil || s.cfg.Policies.Stamp() != current.Stamp || len(s.cfg.Registry.RolledBack()) > 0
+	if r.Issues || otherPolicy || r.Signers.All != s.cfg.Signers.Digests().All || unsettled {
+		s.Trigger()
+	}
+}
+
 // Run fetches the signer lists and the ACL from peers whose records advertise newer versions, until ctx ends.
 // Each pass also updates the warnings about the ACL. Without a trigger, the passes follow with exponential backoff.
 func (s *Service) Run(ctx context.Context) error {
@@ -101,14 +112,20 @@ func (s *Service) updatePolicy(ctx context.Context) (err error) {
 		missedByRecovery := !newer && isSigner && root.MissedPolicy(r.Policy, current.Stamp)
 		replacesDisowned := disowned && r.Policy != current.Stamp && r.Policy != trust.PolicyStamp{}
 		isAhead := newer || missedByRecovery || replacesDisowned
-		return !isAhead || !s.cfg.Registry.SameOrganisation(r) || !s.cfg.Peers.Alive(r.ID)
+		return !isAhead || !s.cfg.Registry.SameOrganisation(r)
 	})
+	// Any member can advertise any stamp, so only an issuer's record causes a search.
+	awaited := slices.ContainsFunc(ahead, func(r *record.Record) bool { return r.Issues }) || s.cfg.Policies.Missing() != nil
+	ahead = slices.DeleteFunc(ahead, func(r *record.Record) bool { return !s.cfg.Peers.Alive(r.ID) })
 	for _, r := range peers.Sample(ahead, fetchTries) {
 		if err = s.fetch(ctx, r); err == nil {
 			s.cfg.Listener.PolicyChanged()
 			s.Trigger()
-			break
+			return nil
 		}
+	}
+	if awaited {
+		s.searchHolders(ctx)
 	}
 	return err
 }

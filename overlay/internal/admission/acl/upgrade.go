@@ -176,7 +176,7 @@ func (s *Service) upgrade(ctx context.Context) error {
 	if !needsUpgrade(current) || s.transaction() != nil {
 		return nil
 	}
-	if s.Status().Unconfirmed {
+	if s.unconfirmed() {
 		return errors.New("the policy in effect is not confirmed")
 	}
 	if err := s.cfg.Policies.Missing(); err != nil {

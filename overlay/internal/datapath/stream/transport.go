@@ -27,6 +27,7 @@ const (
 	TypeAPI          byte = 5
 	TypeDirectory    byte = 6
 	TypeDNS          byte = 7
+	TypeContents     byte = 8
 )
 
 // These are the largest messages in bytes (docs/dev/protocol.md, sections 2 and 4), and the limits of connections.
@@ -91,6 +92,7 @@ type Limit struct {
 // defaultLimits are the numbers of docs/dev/protocol.md, section 4. The API limit is a request and a response.
 var defaultLimits = map[byte]Limit{
 	TypeAntiEntropy: {30 * time.Second, 16 << 20},
+	TypeContents:    {30 * time.Second, 16 << 20},
 	TypeDirectory:   {30 * time.Second, 16 << 20},
 	TypeGossip:      {10 * time.Second, 4 << 20},
 	TypeAPI:         {60 * time.Second, 1<<20 + 64<<10},

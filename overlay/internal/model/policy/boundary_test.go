@@ -164,3 +164,31 @@ func TestDocumentDecidesQueriesForEachSite(t *testing.T) {
 		t.Errorf("warnings %q, error %v", got, err)
 	}
 }
+
+func TestQueryRulesDecideQueriesLikeAllRules(t *testing.T) {
+	r := rand.New(rand.NewPCG(5, 6))
+	pick := func(words ...string) string { return words[r.IntN(len(words))] }
+	members := threeSites()
+	at := members[0]
+	for range 2000 {
+		var lines []string
+		for range r.IntN(5) {
+			from, to := pick("any", "org:uni", "site:s1", "site:s2"), pick("dns", "dns:s0", "dns:s1")
+			if r.IntN(3) > 0 {
+				from = pick(from, members[2].Prefixes[0].String())
+				to = pick("any", "site:s0", "site:s1", "10.0.0.4/30") + pick("", " tcp 22", " icmp")
+			}
+			lines = append(lines, fmt.Sprint(pick("allow", "deny"), " from ", from, " to ", to))
+		}
+		rules, err := Parse("", strings.Join(lines, "\n"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, from := range members {
+			deciding := QueryRules(Member{Organisation: at.Organisation, Site: at.Site}, rules, from.Organisation != at.Organisation)
+			if got, want := MatchQuery(at, deciding, from).Allow, MatchQuery(at, rules, from).Allow; got != want {
+				t.Fatalf("%q: a query from %s is allowed: %t, want %t", lines, from.Site, got, want)
+			}
+		}
+	}
+}

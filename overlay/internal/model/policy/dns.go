@@ -56,6 +56,19 @@ func MatchQueryWithin(at Member, rules, signed []Rule, from Member) Rule {
 	return r
 }
 
+// QueryRules returns the rules that MatchQuery may choose for the site of at, without their lines, texts and ports. Equal
+// results therefore mean equal verdicts. foreigners says that the mesh has members of another organisation.
+func QueryRules(at Member, rules []Rule, foreigners bool) (deciding []Rule) {
+	for _, r := range rules {
+		fromForeigner := foreigners && r.From.Organisation != at.Organisation
+		decidesStep4 := r.Inbound() && fromForeigner && (r.Allow && r.Protocol != ICMP || !r.Allow && r.Protocol == 0)
+		if (r.To.DNS || decidesStep4) && at.is(r.To) {
+			deciding = append(deciding, Rule{Allow: r.Allow, From: r.From, To: r.To})
+		}
+	}
+	return slices.Compact(deciding)
+}
+
 // isDestination reports whether the destination of an inbound rule has an address of the member.
 func (m Member) isDestination(w Who) bool {
 	return m.is(w) && (!w.Prefix.IsValid() || slices.ContainsFunc(m.Prefixes, w.Prefix.Overlaps))

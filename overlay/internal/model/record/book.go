@@ -31,18 +31,19 @@ type Book struct {
 	revocations Revocations // see SetRevocations; may be nil
 	directory   bool        // the book stores the records of leaves; see NewDirectory
 
-	mu            sync.Mutex // guards all below
-	entries       map[trust.GatewayID]*entry
-	byRawHash     map[[32]byte]trust.GatewayID  // the gateway of each stored or deferred record, by Record.sum
-	names         map[string][]trust.GatewayID  // the gateways that have each name
-	equivocations map[trust.GatewayID][2][]byte // see Equivocations
-	superseded    []trust.GatewayID             // the gateways that other gateways have displaced since the last Expire
-	sorted        []*Record                     // all stored records, ascending by ID
-	summary       *[32]byte                     // the cached result of Summary; nil after a change
-	deferredIDs   map[trust.GatewayID]struct{}  // the gateways that have a deferred record
-	grants        grantIndex                    // the grants of all stored records
-	hosts         map[hostKey][]*Record         // only in a directory: the records by name, site and address
-	copies        int                           // how many stored records are copies from the directory; see NewDirectory
+	mu             sync.Mutex // guards all below
+	entries        map[trust.GatewayID]*entry
+	byRawHash      map[[32]byte]trust.GatewayID  // the gateway of each stored or deferred record, by Record.sum
+	names          map[string][]trust.GatewayID  // the gateways that have each name
+	equivocations  map[trust.GatewayID][2][]byte // see Equivocations
+	superseded     []trust.GatewayID             // the gateways that other gateways have displaced since the last Expire
+	sorted         []*Record                     // all stored records, ascending by ID
+	summary        *[32]byte                     // the cached result of Summary; nil after a change
+	contentSummary *[32]byte                     // the same for Contents.Summary
+	deferredIDs    map[trust.GatewayID]struct{}  // the gateways that have a deferred record
+	grants         grantIndex                    // the grants of all stored records
+	hosts          map[hostKey][]*Record         // only in a directory: the records by name, site and address
+	copies         int                           // how many stored records are copies from the directory; see NewDirectory
 }
 
 // entry is what the book knows of one gateway.
@@ -340,7 +341,7 @@ func (b *Book) putLocked(e *entry, r *Record) {
 // countLocked updates summary and copies after a record was added (n is 1) or removed (n is -1).
 func (b *Book) countLocked(r *Record, n int) {
 	if b.replicates(r) {
-		b.summary = nil
+		b.summary, b.contentSummary = nil, nil
 	} else {
 		b.copies += n
 	}

@@ -4,15 +4,16 @@ package record
 // docs/dev/protocol.md lists the bits by number.
 type Capabilities uint64
 
-// Abilities has the bits that every gateway sets. This release only tests whether a peer is older than 0.6.0, but
+// Abilities has the bits that every gateway sets. This release only tests which release a peer has, but
 // a peer of 0.6.0 tests each bit, and would do without the feature behind a missing bit.
 const Abilities Capabilities = 1<<2 | 1<<3 | 1<<4 | 1<<6 | 1<<7 | 1<<8 | 1<<9 | 1<<12 | 1<<14 | 1<<18 | 1<<21 | 1<<24 | 1<<25 |
-	1<<28 | 1<<29 | 1<<43 | FollowsDocument | 1<<48 | ReportsReachable
+	1<<28 | 1<<29 | 1<<43 | FollowsDocument | 1<<48 | ReportsReachable | ComparesContents
 
 // The abilities that tell which release has signed a record.
 const (
 	FollowsDocument  Capabilities = 1 << 44 // only tested in the stored record of this gateway's last run
 	ReportsReachable Capabilities = 1 << 58 // missing before 0.6.0
+	ComparesContents Capabilities = 1 << 62 // missing in 0.6.0; see Contents
 )
 
 // The settings, which follow from a gateway's configuration and platform.

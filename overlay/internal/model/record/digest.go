@@ -21,35 +21,46 @@ func (r *Record) digest() DigestEntry {
 }
 
 // Digest returns an entry for every replicated record, ascending by gateway ID.
-func (b *Book) Digest() []DigestEntry {
+func (b *Book) Digest() []DigestEntry { return b.digest((*Record).digest) }
+
+func (b *Book) digest(entryOf func(*Record) DigestEntry) []DigestEntry {
 	records := b.replicated()
 	out := make([]DigestEntry, len(records))
 	for i, r := range records {
-		out[i] = r.digest()
+		out[i] = entryOf(r)
 	}
 	return out
 }
 
 // Summary returns a hash that is equal for two books exactly if they hold the same replicated records.
 func (b *Book) Summary() [32]byte {
+	return b.summarise(&b.summary, "records", func(r *Record) [32]byte { return r.BodyHash })
+}
+
+// summarise returns the hash of the hashes of all replicated records, and keeps it in cached.
+func (b *Book) summarise(cached **[32]byte, label string, hashOf func(*Record) [32]byte) [32]byte {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.summary == nil {
+	if *cached == nil {
 		all := make([]byte, 0, len(b.entries)*(len(trust.GatewayID{})+sha256.Size))
 		for _, r := range b.sorted {
 			if b.replicates(r) {
-				all = append(append(all, r.ID[:]...), r.BodyHash[:]...)
+				hash := hashOf(r)
+				all = append(append(all, r.ID[:]...), hash[:]...)
 			}
 		}
-		sum := trust.Hash("records", all)
-		b.summary = &sum
+		*cached = new(trust.Hash(label, all))
 	}
-	return *b.summary
+	return **cached
 }
 
 // Newer compares the book with a peer's digest. send has the records that the peer lacks or has in an older version.
 // want has the gateways whose records the book lacks or has in an older version.
 func (b *Book) Newer(theirs []DigestEntry) (send []*Record, want []trust.GatewayID) {
+	return b.newer(theirs, (*Record).digest)
+}
+
+func (b *Book) newer(theirs []DigestEntry, entryOf func(*Record) DigestEntry) (send []*Record, want []trust.GatewayID) {
 	unmatched := make(map[trust.GatewayID]DigestEntry, len(theirs)) // the peer's entries without a record in the book so far
 	for _, d := range theirs {
 		unmatched[d.ID] = d
@@ -57,13 +68,14 @@ func (b *Book) Newer(theirs []DigestEntry) (send []*Record, want []trust.Gateway
 	for _, r := range b.replicated() {
 		d, ok := unmatched[r.ID]
 		delete(unmatched, r.ID)
-		mine := r.digest()
+		mine := entryOf(r)
 		switch c := mine.Order.Compare(d.Order); {
+		case ok && mine.Hash == d.Hash:
 		case !ok, c > 0:
 			send = append(send, r)
 		case c < 0:
 			want = append(want, r.ID)
-		case mine.Hash != d.Hash:
+		default:
 			// The gateway has signed two different records with the same order. Both sides need both records.
 			send = append(send, r)
 			want = append(want, r.ID)

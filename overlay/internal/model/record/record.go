@@ -56,13 +56,14 @@ type Record struct {
 
 	// Sign ignores the following fields. Decode sets Raw and BodyHash, and verification sets ID, Overlay and Issues.
 
-	ID       trust.GatewayID
-	Overlay  netip.Addr
-	Issues   bool     // IssuerProof is valid, so the gateway is an issuer
-	Raw      []byte   // the whole object
-	BodyHash [32]byte // SHA-256 of the body
-	object   wire.Object
-	sum      [32]byte // SHA-256 of Raw, set by the book
+	ID          trust.GatewayID
+	Overlay     netip.Addr
+	Issues      bool     // IssuerProof is valid, so the gateway is an issuer
+	Raw         []byte   // the whole object
+	BodyHash    [32]byte // SHA-256 of the body
+	object      wire.Object
+	sum         [32]byte // SHA-256 of Raw, set by the book
+	contentHash [32]byte // see hashContent
 }
 
 // The field numbers of a record object (docs/dev/protocol.md, section 2).
@@ -252,6 +253,7 @@ func Decode(raw []byte) (*Record, error) {
 	rec.Attached = decodeAttached(attached, rec.Chain.Certificate.Grants)
 	rec.Clients = decodeClients(clients, rec.Chain.Certificate.Grants)
 	rec.Pools = decodePools(pools, rec.Chain.Delegation.Ranges)
+	rec.contentHash = rec.hashContent()
 	return rec, nil
 }
 

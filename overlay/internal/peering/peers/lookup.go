@@ -66,6 +66,9 @@ func (g *Registry) Newer(theirs []record.DigestEntry) (send []*record.Record, wa
 	return g.book.Newer(theirs)
 }
 
+// Contents returns the records for an anti-entropy exchange that ignores acknowledgements.
+func (g *Registry) Contents() record.Contents { return record.Contents{Book: g.book} }
+
 // Equivocators returns how many gateways have signed two records with one sequence number.
 func (g *Registry) Equivocators() int { return len(g.book.Equivocations()) }
 

@@ -118,9 +118,14 @@ func (s *Store) RulesVersion() RulesVersion {
 	return RulesVersion{s.Current(), s.local.Load()}
 }
 
-// RulesDigest identifies the signed ACL and the local rules. Gateways with the same rules have the same digest.
-func (s *Store) RulesDigest() string {
-	b := fmt.Appendf(nil, "%x\n", s.Current().Stamp[:])
+// QueryDigest identifies the rules that decide who may query the DNS servers of this site. Most changes of the ACL keep it.
+func (s *Store) QueryDigest() string {
+	self := policy.Member{Organisation: s.OwnOrganisation(), Site: s.cfg.Self.Certificate().Site}
+	foreigners := slices.ContainsFunc(s.cfg.Records.All(), func(r *record.Record) bool { return !s.cfg.Records.SameOrganisation(r) })
+	var b []byte
+	for _, r := range policy.QueryRules(self, s.Current().Rules, foreigners) {
+		b = fmt.Appendln(b, r.Allow, r.From, r.To)
+	}
 	if local := s.local.Load(); local != nil {
 		for _, r := range slices.Concat(local.before, local.after) {
 			b = fmt.Appendln(b, r.Text)

@@ -6,7 +6,8 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
-	"time"
+
+	"golang.org/x/sync/errgroup"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
@@ -16,15 +17,15 @@ import (
 )
 
 // After a change of the ACL, every gateway of the organisation signs a record that acknowledges the change
-// (record.Record.Acknowledges). Only the issuers wait for these records, so a gateway sends its record to them, and does not
-// gossip it. The other gateways get it once, by anti-entropy. If an issuer does not take the record, it is gossiped after all.
+// (record.Record.Acknowledges). Only the issuers wait for these records, so a gateway sends its record to them. Neither
+// gossip nor the periodic exchanges spread it, unless no issuer can take it. Another gateway that needs such records asks for them.
 
-// holderSearches are the times after an issuer's new ACL at which a gateway that still lacks that ACL opens exchanges, to learn
-// which peers have it. The gateway may not reach the issuer, and must fail closed after policydb.Transit.
-var holderSearches = [...]time.Duration{3 * time.Second, 6 * time.Second}
-
-// ackTimeout is how long an issuer may take. All gateways connect to it at once, and gossip would add to its load.
-const ackTimeout = 4 * peerapi.Timeout
+const (
+	// ackTimeout is how long an issuer may take, because all gateways connect to it at once. It asks for the missing records later.
+	ackTimeout = 4 * peerapi.Timeout
+	// maxAsked bounds the concurrent requests of AskGateways.
+	maxAsked = 32
+)
 
 // acknowledgements is the state with which a Broadcaster recognises and delivers acknowledgements.
 type acknowledgements struct {
@@ -68,10 +69,9 @@ func (b *Broadcaster) RunAcknowledgements(ctx context.Context) error {
 		if r == nil {
 			continue
 		}
-		issuers := slices.DeleteFunc(b.cfg.Registry.Issuers(), func(issuer *record.Record) bool { return !b.cfg.Peers.Alive(issuer.ID) })
-		results := b.cfg.API.AskAll(ctx, ackTimeout, issuers, peerapi.Same(peerapi.Request{Op: peerapi.OpAcknowledge, Object: r.Raw}))
-		failed := len(results) == 0 || slices.ContainsFunc(results, func(result peerapi.Result) bool { return result.Err != nil })
-		if current, ok := b.cfg.Registry.Get(r.ID); ok && failed {
+		results := b.cfg.API.AskAll(ctx, ackTimeout, b.liveIssuers(), peerapi.Same(peerapi.Request{Op: peerapi.OpAcknowledge, Object: r.Raw}))
+		waitsForGossip := slices.ContainsFunc(results, func(result peerapi.Result) bool { return peerapi.IsUnknownOp(result.Err) })
+		if current, ok := b.cfg.Registry.Get(r.ID); ok && (len(results) == 0 || waitsForGossip) {
 			b.SendRecord(current)
 		}
 	}
@@ -80,28 +80,62 @@ func (b *Broadcaster) RunAcknowledgements(ctx context.Context) error {
 
 var errNotOwnRecord = errors.New("want a record of the sender")
 
-// HandleAcknowledge answers peerapi.OpAcknowledge. The registry verifies the record like any other.
-func (b *Broadcaster) HandleAcknowledge(_ context.Context, from trust.GatewayID, req peerapi.Request, _ *peerapi.Response) error {
+// HandleAcknowledge answers peerapi.OpAcknowledge. The registry verifies the record like any other. A request without
+// a record asks for the record of this gateway.
+func (b *Broadcaster) HandleAcknowledge(_ context.Context, from trust.GatewayID, req peerapi.Request, resp *peerapi.Response) error {
+	if own, ok := b.cfg.Registry.Get(b.cfg.Self.ID); ok && len(req.Object) == 0 {
+		resp.Object = own.Raw
+		return nil
+	}
+	return b.offerOwnRecord(from, req.Object)
+}
+
+// offerOwnRecord offers the registry a record that a peer has sent as its own.
+func (b *Broadcaster) offerOwnRecord(from trust.GatewayID, raw []byte) error {
 	sender, known := b.cfg.Registry.Get(from)
-	r, err := record.Decode(req.Object)
+	r, err := record.Decode(raw)
 	if err != nil || !known || r.Chain.Certificate.Identity != sender.Chain.Certificate.Identity {
 		b.cfg.Report.Count("api.refused")
 		return errNotOwnRecord
 	}
-	_, err = b.cfg.Registry.Offer(req.Object, peers.FromAcknowledgement)
+	_, err = b.cfg.Registry.Offer(raw, peers.FromAcknowledgement)
 	return err
 }
 
-// searchHolders schedules the holderSearches if a record has an issuer's new ACL.
-func (b *Broadcaster) searchHolders(r, previous *record.Record) {
-	if previous == nil || !r.Policy.After(previous.Policy) || !r.Issues || !b.cfg.Registry.SameOrganisation(r) {
-		return
-	}
-	for _, delay := range holderSearches {
-		time.AfterFunc(delay, func() {
-			if own, ok := b.cfg.Registry.Get(b.cfg.Self.ID); ok && r.Policy.After(own.Policy) {
-				b.cfg.Exchanges.Trigger()
+// AskGateways fetches the current records of those gateways that answer probes, and returns within peerapi.Timeout.
+func (b *Broadcaster) AskGateways(ctx context.Context, gateways []*record.Record) {
+	ctx, cancel := context.WithTimeout(ctx, peerapi.Timeout)
+	defer cancel()
+	var requests errgroup.Group
+	requests.SetLimit(maxAsked)
+	for _, r := range gateways {
+		if r.Capabilities&record.ComparesContents == 0 || r.Leaf() || !b.cfg.Peers.Alive(r.ID) || ctx.Err() != nil {
+			continue
+		}
+		requests.Go(func() error {
+			resp, err := b.cfg.API.Ask(ctx, r.ID, peerapi.Request{Op: peerapi.OpAcknowledge})
+			if err != nil {
+				return err
 			}
+			return b.offerOwnRecord(r.ID, resp.Object)
 		})
 	}
+	if err := requests.Wait(); err != nil {
+		b.cfg.Report.Log.Debug("a gateway has not sent its record", "err", err)
+	}
+}
+
+// AskIssuer fetches the acknowledgements that one live issuer has, and returns within peerapi.Timeout.
+func (b *Broadcaster) AskIssuer(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, peerapi.Timeout)
+	defer cancel()
+	for _, issuer := range peers.Sample(b.liveIssuers(), 1) {
+		if err := b.cfg.Exchanges.Sync(ctx, issuer.ID); err != nil {
+			b.cfg.Report.Log.Debug("an issuer has not sent its records", "peer", issuer.ID.Short(), "err", err)
+		}
+	}
+}
+
+func (b *Broadcaster) liveIssuers() []*record.Record {
+	return slices.DeleteFunc(b.cfg.Registry.Issuers(), func(issuer *record.Record) bool { return !b.cfg.Peers.Alive(issuer.ID) })
 }

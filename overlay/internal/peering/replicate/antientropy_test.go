@@ -1,6 +1,7 @@
 package replicate
 
 import (
+	"fmt"
 	"net"
 	"net/netip"
 	"sync/atomic"
@@ -104,7 +105,7 @@ func TestExchangeFailsOnAProtocolViolation(t *testing.T) {
 		"wrong order": func(x *exchange) { _ = x.send(kindWant, nil) },
 	} {
 		e := NewAntiEntropy(newConfig(l, func(_ trust.GatewayID, c net.Conn) {
-			x := responder.newExchange(trust.GatewayID{}, c)
+			x := responder.newExchange(trust.GatewayID{}, c, responder.view)
 			_, _ = x.receive(kindSummary)
 			answer(x)
 		}))
@@ -170,4 +171,17 @@ type countingConn struct {
 func (c countingConn) Write(b []byte) (int, error) {
 	c.written.Add(int64(len(b)))
 	return c.Conn.Write(b)
+}
+
+func TestCrowdedSeedSendsEachPeerAPart(t *testing.T) {
+	ca, a, seed := newPair()
+	for n := range 3 * crowdRecords {
+		statetest.Must(seed.cfg.Registry.Offer(ca.Gateway(fmt.Sprint("gw-", n), "site").Record(), peers.FromDisk))
+	}
+	for _, step := range []struct{ others, want int }{{crowdAbove, 2 + crowdRecords}, {-crowdAbove, 2 + 3*crowdRecords}} {
+		seed.serving.Add(int32(step.others))
+		if err := a.Sync(t.Context(), seed.cfg.Self.ID); err != nil || a.cfg.Registry.Size() != step.want {
+			t.Errorf("got %d records and %v, want %d records", a.cfg.Registry.Size(), err, step.want)
+		}
+	}
 }

@@ -1,10 +1,12 @@
 package replicate
 
 import (
+	"context"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/wire"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/path"
@@ -20,18 +22,21 @@ func (r recorder) Broadcast(b []byte, _ string) error {
 	r.calls.Add(map[bool]string{true: "suspicion", false: "record"}[b[0] == byte(wire.Suspicion)])
 	return nil
 }
-func (recorder) Members() []trust.GatewayID             { return nil }
-func (r recorder) Join([]trust.GatewayID)               { r.calls.Add("join") }
-func (recorder) Path(trust.GatewayID) (path.Path, bool) { return path.Path{}, false }
-func (r recorder) OnStandbyReport(trust.GatewayID)      { r.calls.Add("standby report") }
-func (r recorder) ProbeAll(trust.GatewayID)             { r.calls.Add("probe all") }
-func (r recorder) OnSuspicion(trust.GatewayID)          { r.calls.Add("probe") }
+func (recorder) Fetch(trust.GatewayID, record.Notice)        {}
+func (recorder) Sync(context.Context, trust.GatewayID) error { return nil }
+func (recorder) Synced() bool                                { return true }
+func (recorder) Members() []trust.GatewayID                  { return nil }
+func (r recorder) Join([]trust.GatewayID)                    { r.calls.Add("join") }
+func (recorder) Path(trust.GatewayID) (path.Path, bool)      { return path.Path{}, false }
+func (r recorder) OnStandbyReport(trust.GatewayID)           { r.calls.Add("standby report") }
+func (r recorder) ProbeAll(trust.GatewayID)                  { r.calls.Add("probe all") }
+func (r recorder) OnSuspicion(trust.GatewayID)               { r.calls.Add("probe") }
 
 // newBroadcaster returns a gateway with one peer, which has not answered yet.
 func newBroadcaster() (_ *Broadcaster, _ *peerstest.Local, peer trust.GatewayID, _ *peerstest.Calls) {
 	l, calls := peerstest.New(), new(peerstest.Calls)
 	cfg := newConfig(l, nil)
-	cfg.Gossip, cfg.Prober = recorder{calls}, recorder{calls}
+	cfg.Gossip, cfg.Prober, cfg.Exchanges = recorder{calls}, recorder{calls}, recorder{calls}
 	return NewBroadcaster(cfg), l, l.Add(l.CA.Gateway("gw-two", "two", "10.2.0.0/16").Record()).ID, calls
 }
 

@@ -63,7 +63,7 @@ func TestMalformedAnswerToChecksumsEndsTheExchange(t *testing.T) {
 	}
 	asked := make(chan error, 1)
 	a.cfg.Streams = peerapitest.Pipe(func(_ trust.GatewayID, c net.Conn) {
-		x := b.newExchange(a.cfg.Self.ID, c)
+		x := b.newExchange(a.cfg.Self.ID, c, b.view)
 		_, _ = x.receive(kindSummary)
 		_ = x.send(kindSummary, b.Summary())
 		_ = x.receiveRevocations()

@@ -49,23 +49,23 @@ var errOrder = errors.New("anti-entropy: message out of order")
 type exchange struct {
 	entropy  *AntiEntropy
 	registry Registry
-	records  recordSet
-	peer     trust.GatewayID
-	conn     net.Conn
-	in       io.Reader // conn, limited to maxExchange
+	view
+	peer trust.GatewayID
+	conn net.Conn
+	in   io.Reader // conn, limited to maxExchange
 
 	sameRevocations bool   // the summaries show that both sides have the same revocations
 	peerChecksums   []byte // the peer's checksums of its revocation buckets; nil if the peer has not sent them
 }
 
-func (e *AntiEntropy) newExchange(peer trust.GatewayID, conn net.Conn) *exchange {
+func (e *AntiEntropy) newExchange(peer trust.GatewayID, conn net.Conn, v view) *exchange {
 	_ = conn.SetDeadline(time.Now().Add(exchangeTimeout)) // On a closed stream, the first read or write fails too.
-	return &exchange{entropy: e, registry: e.cfg.Registry, records: e.records, peer: peer, conn: conn, in: io.LimitReader(conn, maxExchange)}
+	return &exchange{entropy: e, registry: e.cfg.Registry, view: v, peer: peer, conn: conn, in: io.LimitReader(conn, maxExchange)}
 }
 
 // initiate runs the side that opened the stream. It returns the gateways whose records the peer requested.
 func (x *exchange) initiate() (wanted []trust.GatewayID, _ error) {
-	mine := x.entropy.Summary()
+	mine := x.entropy.summaryOf(x.records)
 	if err := x.send(kindSummary, mine); err != nil {
 		return nil, err
 	}
@@ -110,7 +110,7 @@ func (x *exchange) respond() error {
 	if err != nil {
 		return err
 	}
-	mine := x.entropy.Summary()
+	mine := x.entropy.summaryOf(x.records)
 	if err := x.send(kindSummary, mine); err != nil || bytes.Equal(mine, theirs) {
 		return err
 	}

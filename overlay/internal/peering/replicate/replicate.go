@@ -14,6 +14,8 @@
 package replicate
 
 import (
+	"context"
+
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/path"
@@ -53,7 +55,8 @@ type Prober interface {
 // Exchanges is the part of AntiEntropy that a Broadcaster uses.
 type Exchanges interface {
 	Fetch(from trust.GatewayID, notice record.Notice)
-	Trigger()
+	Sync(ctx context.Context, peer trust.GatewayID) error
+	Synced() bool
 }
 
 // Gossip is the sending side of gossip.Gossip.

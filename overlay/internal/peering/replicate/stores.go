@@ -11,6 +11,7 @@ import (
 // Registry is the part of peers.Registry that this package uses.
 type Registry interface {
 	peers.Reader
+	Contents() record.Contents
 	Digest() []record.DigestEntry
 	Directory() *record.Book
 	Draw(n int, fits func(trust.GatewayID) bool) []trust.GatewayID

@@ -71,7 +71,7 @@ func (s *Service) Digest() [32]byte {
 	if s.currentSettings().Gateway {
 		addrs = s.cfg.Host.LANAddresses(s.cfg.Self.Granted())
 	}
-	rules := s.cfg.Policies.RulesDigest()
+	rules := s.cfg.Policies.QueryDigest()
 	s.mu.Lock()
 	if !slices.Equal(addrs, s.addrs) || rules != s.rules {
 		s.addrs = addrs

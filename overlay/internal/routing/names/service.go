@@ -115,7 +115,7 @@ type Service struct {
 	settings   meshtypes.Names
 	accept     []meshtypes.Import
 	addrs      []netip.Addr       // this gateway's addresses in its LANs, if they are published
-	rules      string             // the result of Policies.RulesDigest for own
+	rules      string             // the result of Policies.QueryDigest for own
 	builtFor   *trust.Certificate // the certificate for which own was built; nil if own is out of date
 	own        *zone              // the zone that this gateway publishes
 	previous   *zone              // the zone before own, for peers that do not have the newest record yet

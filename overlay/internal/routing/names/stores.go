@@ -16,5 +16,5 @@ type Registry interface {
 type Policies interface {
 	Boundary() *policy.Boundary
 	Current() *policydb.Policy
-	RulesDigest() string
+	QueryDigest() string
 }

@@ -21,7 +21,7 @@ type zone struct {
 	Hosts []meshtypes.HostName `json:"hosts,omitempty"`
 	// the gateway passes queries for names that are not in Hosts to a DNS server of its site
 	Server bool `json:"server,omitempty"`
-	// identifies the ACL of the gateway, so that peers must ask for the zone again after a change of the rules
+	// identifies the rules that decide who may query, so that peers must ask for the zone again after a change of those rules
 	Rules string `json:"rules,omitempty"`
 
 	raw    []byte   // the JSON encoding; nil in a zone that was fetched
