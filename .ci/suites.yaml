@@ -1000,9 +1000,9 @@ suites:
 
   - name: planet
     tier: manual
-    help: simulate meshes of SIZES gateways with real-world latencies, into OUT; the largest size needs an hour and 18 GiB, with GOMEMLIMIT=17300MiB
+    help: simulate meshes of SIZES gateways with real-world latencies, into OUT (TESTFLAGS='-limited -start'); the largest size needs an hour and 18 GiB, with GOMEMLIMIT=17300MiB
     run: |
       out=$(realpath -m "${OUT:-results}")
       for size in ${SIZES:-50 100 200 400 717 1353}; do
-        GOGC=${GOGC:-200} go -C lab/demo/whole-planet test -tags crowd -run Growth -timeout 0 -gateways "$size" -out "$out"
+        GOGC=${GOGC:-200} go -C lab/demo/whole-planet test -tags crowd -run Growth -timeout 0 -gateways "$size" -out "$out" "$@"
       done

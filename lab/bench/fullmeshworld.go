@@ -37,7 +37,7 @@ const (
 	fullMeshPort = 7000
 	// A pair without an arrival gets another datagram after minResend, or later if that would exceed maxDatagramRate a second.
 	minResend       = 250 * time.Millisecond
-	maxDatagramRate = 2000
+	maxDatagramRate = 1000
 )
 
 // openFullMesh prepares size gateways and one more, and starts gateway 0. The caller closes the mesh, also after an error.

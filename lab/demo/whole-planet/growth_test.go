@@ -81,7 +81,8 @@ func TestGrowth(t *testing.T) {
 	}
 	all := load(t, file) // another size may have ended meanwhile
 	all[*size] = mine
-	table := "| gateways | sites | cold start | join | routes moved | healed | idle B/s | with headers | wall time | CPU time | GiB |\n|" + strings.Repeat("---:|", 11) + "\n"
+	table := "| gateways | sites | cold start | its kB | join | routes moved | healed | idle B/s | with headers " +
+		"| wall time | CPU time | GiB |\n|" + strings.Repeat("---:|", 12) + "\n"
 	lines := []plot.Line{{Name: "cold start, s"}, {Name: "join, s", Colour: 1}, {Name: "routes moved, s", Colour: 2}, {Name: "healed, s", Colour: 3}, {Name: "idle, kbit/s", Colour: 4, Dashed: true}}
 	for _, n := range slices.Sorted(maps.Keys(all)) {
 		f := all[n]
@@ -99,6 +100,7 @@ func TestGrowth(t *testing.T) {
 }
 
 func (f figures) row() string {
-	return fmt.Sprintf("| %d | %d | %v | %v | %v | %v | %.0f | %.0f | %v | %v | %.1f |\n", f.Gateways, f.Sites, f.Start, f.Join, f.Moved, f.Healed,
-		f.Idle, f.IdleWithHeaders, f.Wall.Round(time.Second), f.CPU.Round(time.Second), float64(f.Memory)/(1<<30))
+	return fmt.Sprintf("| %d | %d | %v | %.0f | %v | %v | %v | %.0f | %.0f | %v | %v | %.1f |\n",
+		f.Gateways, f.Sites, f.Start, f.StartBytes/1e3, f.Join, f.Moved, f.Healed, f.Idle, f.IdleWithHeaders,
+		f.Wall.Round(time.Second), f.CPU.Round(time.Second), float64(f.Memory)/(1<<30))
 }

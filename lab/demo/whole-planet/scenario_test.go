@@ -25,14 +25,17 @@ const allGateways, allSites = 1353, 717
 const idleGoal = 1000
 
 var (
-	limited     = flag.Bool("limited", false, "give each gateway a quarter of a core and an uplink of 10 Mbit/s")
+	limited     = flag.Bool("limited", false, "give the seed 2 cores and 1 Gbit/s, and each other gateway a quarter of a core and 10 Mbit/s")
+	onlyStart   = flag.Bool("start", false, "give each gateway a site of its own, and end after the idle minute")
 	smallRouter = overlaytest.Capacity{Rate: 10e6 / 8, Buffer: 250 * time.Millisecond, CPU: 0.25}
+	server      = overlaytest.Capacity{Rate: 1e9 / 8, Buffer: 250 * time.Millisecond, CPU: 2}
 )
 
 // figures are the results of one run of the scenario.
 type figures struct {
 	Gateways, Sites            int
 	Start, Join, Moved, Healed time.Duration // virtual
+	StartBytes                 float64       // what a gateway sends until the start is over
 	Idle, IdleWithHeaders      float64       // bytes a second that a gateway sends
 
 	Wall   time.Duration
@@ -97,6 +100,9 @@ func newWorld(t *testing.T, gateways, sites int) (*overlaytest.World, [][]int) {
 		}
 		parts[continent[g.Site]] = append(parts[continent[g.Site]], g.Index)
 	}
+	if *limited {
+		w.Gateway(0).Host().SetCapacity(server)
+	}
 	return w, slices.Collect(maps.Values(parts))
 }
 
@@ -104,6 +110,9 @@ func newWorld(t *testing.T, gateways, sites int) (*overlaytest.World, [][]int) {
 // minutes in which each continent is alone. The figures are reported after each phase.
 func runScenario(t *testing.T, gateways int, report func(figures)) {
 	f := figures{Gateways: gateways, Sites: (gateways*allSites + allGateways - 1) / allGateways}
+	if *onlyStart {
+		f.Sites = gateways
+	}
 	w, continents := newWorld(t, f.Gateways, f.Sites)
 	defer func() {
 		for _, g := range w.Gateways() { // at once, or all others would follow the end of each
@@ -112,6 +121,7 @@ func runScenario(t *testing.T, gateways int, report func(figures)) {
 		w.Close()
 	}()
 	report(f)
+	enrolled := w.Network().Stats().Bytes
 	last := w.Gateway(f.Sites - 1) // alone at its site
 	for _, g := range w.Gateways() {
 		if g != last {
@@ -119,6 +129,7 @@ func runScenario(t *testing.T, gateways int, report func(figures)) {
 		}
 	}
 	f.Start = until(t, 250*time.Millisecond, w.Converged)
+	f.StartBytes = float64(w.Network().Stats().Bytes-enrolled) / float64(gateways)
 	report(f)
 
 	time.Sleep(20 * time.Second)
@@ -139,6 +150,9 @@ func runScenario(t *testing.T, gateways int, report func(figures)) {
 	f.Idle = float64(after.Bytes-before.Bytes) / share
 	f.IdleWithHeaders = f.Idle + float64(after.Packets-before.Packets)*ipv4AndUDP/share
 	report(f)
+	if *onlyStart {
+		return
+	}
 
 	for _, i := range rand.New(rand.NewPCG(1, 1)).Perm(gateways - 1)[:gateways/10] {
 		w.Gateway(i + 1).Crash()
