@@ -96,6 +96,7 @@ type (
 	PingResult     = measure.PingResult
 	SiteNames      = names.Site
 	TunnelRoute    = site.TunnelRoute
+	TunnelRouter   = site.TunnelRouter
 )
 
 // The constants that package meshtypes declares.

@@ -32,7 +32,7 @@ func (m *Mesh) Unfiltered(a, b netip.Addr) bool { return m.reconciler.Unfiltered
 // AwaitCertificates reports whether the ACL has a rule for the certificate of an attached peer of this site (cert:SITE/NAME).
 // Such a rule matches the addresses in Attachment.Certificates. If there is such a rule, AwaitCertificates first waits
 // until the firewall has the addresses of the last SetAttachments. The caller must pass no packet of a peer with a new
-// address before that. The only error is that of ctx.
+// address before that. Any deny rule counts as such a rule while a server has HostTunnel.Routers. The only error is that of ctx.
 func (m *Mesh) AwaitCertificates(ctx context.Context) (named bool, _ error) {
 	return m.reconciler.AwaitCertificates(ctx)
 }

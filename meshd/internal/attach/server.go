@@ -347,6 +347,10 @@ func (s *server) attachment() (core.Attachment, []core.Route, bool) {
 		return a, nil, true
 	}
 	a.Certificates = certificatesOf(clients, s.reservedLocked())
+	if c.HostTunnel != nil {
+		a.HostTunnel = new(*c.HostTunnel)
+		a.HostTunnel.Routers = routersOf(clients, a.Certificates)
+	}
 	inUse := c.Pool.Subnets()
 	for _, client := range clients {
 		inUse = append(inUse, client.Routes...)

@@ -18,7 +18,7 @@ func newUpdate() *update { return &update{done: make(chan struct{}), err: errNot
 
 // admitClient is openvpn.ServerConfig.Admit. It triggers an update of the mesh, and waits until the ACL of this gateway
 // knows which certificate has the addresses of each connecting client. A failed update refuses the client only if the
-// ACL names certificates.
+// ACL depends on that knowledge.
 func (s *Set) admitClient(ctx context.Context) error {
 	if s.cfg.AwaitCertificates == nil {
 		return nil
@@ -30,9 +30,9 @@ func (s *Set) admitClient(ctx context.Context) error {
 	case <-ctx.Done():
 		return fmt.Errorf("wait for the update of the mesh: %w", ctx.Err())
 	}
-	namesCertificates, err := s.cfg.AwaitCertificates(ctx)
-	if err := errors.Join(u.err, err); namesCertificates && err != nil {
-		return fmt.Errorf("the ACL names certificates, and cannot be applied to this client: %w", err)
+	needsAddresses, err := s.cfg.AwaitCertificates(ctx)
+	if err := errors.Join(u.err, err); needsAddresses && err != nil {
+		return fmt.Errorf("the ACL depends on the addresses of the clients, and cannot be applied to this client: %w", err)
 	}
 	return nil
 }

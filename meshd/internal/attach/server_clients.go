@@ -2,11 +2,13 @@ package attach
 
 import (
 	"cmp"
+	"maps"
 	"net/netip"
 	"slices"
 	"time"
 
 	"github.com/planetmesh/planetmesh/meshd/internal/serverconf"
+	"github.com/planetmesh/planetmesh/overlay/core"
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
 
@@ -93,4 +95,31 @@ func certificatesOf(connected []openvpn.ClientStatus, reserved map[string][]neti
 		slices.SortFunc(prefixes, netip.Prefix.Compare)
 	}
 	return out
+}
+
+// routersOf returns core.HostTunnel.Routers: the clients with an iroute, in a stable order. certificates is the result of
+// certificatesOf, so a router keeps its reserved addresses while it is absent.
+func routersOf(connected []openvpn.ClientStatus, certificates map[string][]netip.Prefix) (routers []core.TunnelRouter) {
+	byName := make(map[string]core.TunnelRouter)
+	for _, c := range connected {
+		if name := serverconf.FileName(c.Name); len(c.Prefixes) > 0 {
+			byName[name] = core.TunnelRouter{Networks: slices.Concat(byName[name].Networks, c.Prefixes), Outer: c.Peer.Addr().Unmap()}
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(certificates)) {
+		r := byName[name]
+		for _, p := range certificates[name] {
+			switch {
+			case slices.Contains(r.Networks, p):
+			case p.IsSingleIP():
+				r.Addresses = append(r.Addresses, p)
+			default:
+				r.Networks = append(r.Networks, p)
+			}
+		}
+		if len(r.Networks) > 0 {
+			routers = append(routers, r)
+		}
+	}
+	return routers
 }

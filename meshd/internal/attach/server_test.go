@@ -99,3 +99,17 @@ func TestTextsAboutAServerFitTheCase(t *testing.T) {
 		}
 	}
 }
+
+func TestOnlyClientsWithAnIrouteAreRouters(t *testing.T) {
+	p := netip.MustParsePrefix
+	connected := []openvpn.ClientStatus{{Name: "anna"}, {Name: "host", Prefixes: []netip.Prefix{p("192.168.3.7/32")}}}
+	got := routersOf(connected, map[string][]netip.Prefix{
+		"absent": {p("10.8.0.2/32"), p("192.168.2.0/24")},
+		"anna":   {p("10.8.0.3/32")},
+		"host":   {p("10.8.0.4/32"), p("192.168.3.7/32")},
+	})
+	const want = "[{[10.8.0.2/32] [192.168.2.0/24] invalid IP} {[10.8.0.4/32] [192.168.3.7/32] invalid IP}]"
+	if fmt.Sprint(got) != want {
+		t.Errorf("got %v, want %s", got, want)
+	}
+}

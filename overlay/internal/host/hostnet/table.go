@@ -133,15 +133,15 @@ func (t RouteTable) StaticWithin(p netip.Prefix) iter.Seq[HostRoute] {
 	}
 }
 
-// Through yields the destinations of the routes through an interface, some more than once.
-func (t RouteTable) Through(link string) iter.Seq[netip.Prefix] {
-	return func(yield func(netip.Prefix) bool) {
+// Through yields the destination and the next hop of each route through an interface, some more than once.
+func (t RouteTable) Through(link string) iter.Seq2[netip.Prefix, netip.Addr] {
+	return func(yield func(netip.Prefix, netip.Addr) bool) {
 		for _, h := range t.byHop {
 			if h.link != link {
 				continue
 			}
 			for p := range h.to.All() {
-				if !yield(p) {
+				if !yield(p, h.via) {
 					return
 				}
 			}

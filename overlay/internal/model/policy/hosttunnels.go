@@ -16,9 +16,10 @@ import (
 // addresses, and gives each flow of an attached interface the verdict that the flow would get through the overlay.
 // Any other address counts as the gateway's own site, like the clients of a server.
 //
-// A point-to-point tunnel leads to another router, which can forward the packets of any site, and translate their source to
-// an address that no site has. So at a gateway with such a tunnel, that address meets the deny rules for every site, and
-// gets the allow rules for no site.
+// A router behind a host tunnel can forward the packets of any site, and translate their source to an address that no site
+// has. So that address meets the deny rules for every site, and gets the allow rules for no site. The far end of a
+// point-to-point tunnel can use any such address. A server accepts from a client only its own addresses and networks, so the
+// other clients remain a part of this site.
 
 // HostTunnels is what the ACL needs to know of a gateway that has host tunnels. The zero value describes any other gateway.
 type HostTunnels struct {
@@ -27,17 +28,18 @@ type HostTunnels struct {
 	ungranted []netip.Prefix // the far ends, and the known addresses behind the host tunnels that no member has
 	others    []Member       // the gateways of other sites; each has in Prefixes the addresses that are its own
 	behind    []netip.Prefix // the addresses to which the host tunnels may lead
-	// pointToPoint says that a tunnel leads to another router. Only then are own and unattributed set.
-	pointToPoint bool
+	// hasRouter says that a tunnel leads to another router. Only then are own and unattributed set.
+	hasRouter bool
 	own          []netip.Prefix // the addresses of this site
-	unattributed []netip.Prefix // the addresses that no site has, and that are on no other link of the host
+	unattributed []netip.Prefix // the sources that such a router can use, and that no site has
 	// translated maps the tunnel address of an attached router to the source that the router has at other sites.
 	translated map[netip.Addr]netip.Addr
 }
 
 // HostTunnelsOf returns the host tunnels of the gateway Model.Self. others are the gateways of other sites, with their
 // accepted grants in Prefixes. connected are the addresses of the host's interfaces, each with the length of its subnet.
-func HostTunnelsOf(m *site.Model, others []Member, connected []netip.Prefix) HostTunnels {
+// routers are the routers behind the tunnels; the far ends of point-to-point tunnels count also if they are not listed.
+func HostTunnelsOf(m *site.Model, others []Member, connected []netip.Prefix, routers ...site.TunnelRouter) HostTunnels {
 	forwarded, behind := m.AttachedSources()
 	if len(behind) == 0 {
 		return HostTunnels{}
@@ -58,30 +60,44 @@ func HostTunnelsOf(m *site.Model, others []Member, connected []netip.Prefix) Hos
 	}
 	t.others = withOwnAddresses(others, local)
 	ofOthers := addressesOf(Who{}, t.others)
-	var farEnds []netip.Prefix
+	var farEnds, networks, clients []netip.Prefix
+	for _, r := range routers {
+		farEnds = append(farEnds, r.Addresses...)
+		networks = append(networks, r.Networks...)
+	}
+	var pointToPoint bool
 	for _, a := range m.Attachments {
 		farEnds = append(farEnds, a.FarEnd()...)
 		for _, addr := range a.Local {
 			own = append(own, cidr.Host(addr))
 		}
 		if a.HostTunnel != nil && a.HostTunnel.PointToPoint {
-			t.pointToPoint = true
+			pointToPoint = true
 		} else {
 			own = append(own, a.Sources()...)
+			clients = append(clients, clientNetworks(a)...)
 		}
 	}
-	if t.pointToPoint {
+	// ofClients are the sources without a site that the routers among the clients of the servers can use.
+	ofClients := cidr.Difference(cidr.Normalize(clients), slices.Concat(local, forwarded))
+	t.hasRouter = pointToPoint || len(routers) > 0
+	switch {
+	case pointToPoint:
 		for member := range m.Members {
 			if member.Overlay.IsValid() {
 				own = append(own, cidr.Host(member.Overlay))
 			}
 		}
-		t.own = cidr.Difference(cidr.Normalize(own), slices.Concat(ofOthers, farEnds))
+		t.own = cidr.Difference(cidr.Normalize(own), slices.Concat(ofOthers, farEnds, ofClients))
 		// The host sends no reply into a tunnel for an address on another link. Every link has the link-local addresses.
 		onLink := slices.DeleteFunc(local, func(p netip.Prefix) bool { return p.Addr().IsLinkLocalUnicast() })
 		onLink = cidr.Difference(cidr.Normalize(onLink), farEnds)
 		t.unattributed = cidr.Difference(everywhere, slices.Concat(t.own, ofOthers, onLink))
 		t.behind = everywhere
+	case t.hasRouter:
+		t.unattributed = cidr.Difference(cidr.Normalize(slices.Concat(farEnds, ofClients)), ofOthers)
+		t.own = cidr.Difference(everywhere, slices.Concat(t.unattributed, ofOthers))
+		t.behind = cidr.Normalize(slices.Concat(behind, networks))
 	}
 	withoutGrant := cidr.Difference(cidr.Normalize(behind), m.Self.Granted)
 	t.ungranted = cidr.Difference(cidr.Normalize(slices.Concat(withoutGrant, farEnds)), ofOthers)
@@ -93,6 +109,25 @@ func HostTunnelsOf(m *site.Model, others []Member, connected []netip.Prefix) Hos
 		}
 	}
 	return t
+}
+
+// clientNetworks returns the networks behind the clients of a server, without the addresses of its clients.
+func clientNetworks(server site.Attachment) []netip.Prefix {
+	if server.HostTunnel == nil {
+		return nil
+	}
+	var networks, addresses []netip.Prefix
+	for _, r := range server.HostTunnel.Routers {
+		networks = append(networks, r.Networks...)
+	}
+	for _, prefixes := range server.Certificates {
+		for _, p := range prefixes {
+			if p.IsSingleIP() && !slices.Contains(networks, p) {
+				addresses = append(addresses, p)
+			}
+		}
+	}
+	return cidr.Difference(cidr.Normalize(networks), cidr.Sorted(addresses))
 }
 
 // withOwnAddresses removes from the prefixes of each member the longer prefixes of other members, and the local prefixes
@@ -130,7 +165,7 @@ func farEndsOf(members []Member) (prefixes []netip.Prefix) {
 
 // allowsOnlyOwn reports whether a rule whose source includes this site matches only the addresses in own.
 func (t HostTunnels) allowsOnlyOwn(r Rule) bool {
-	return t.pointToPoint && r.Allow && r.From.Site != "" && !r.From.Prefix.IsValid()
+	return t.hasRouter && r.Allow && r.From.Site != "" && !r.From.Prefix.IsValid()
 }
 
 // appendFromSite appends a rule whose source includes this site to Filter.Within, where names are not resolved.
@@ -269,7 +304,7 @@ func (b *besideMeshBuilder) addTowards(members []Member, r Rule) {
 // A source that includes this site matches every address, except those of the members that the source does not include.
 func (b *besideMeshBuilder) resolveSource(r *Rule) bool {
 	t := b.self.HostTunnels
-	byName := t.pointToPoint && r.From.Named() && !r.From.Prefix.IsValid()
+	byName := t.hasRouter && r.From.Named() && !r.From.Prefix.IsValid()
 	r.From.allowing = byName && r.Allow
 	w := r.From
 	if _, done := b.filter.Groups[w]; done {

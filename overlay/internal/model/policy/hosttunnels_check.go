@@ -13,7 +13,7 @@ import (
 // maxRouted limits the prefixes of WithRoutes, because Check and Diff examine all their pairs.
 const maxRouted = 32
 
-// WithRoutes adds the prefixes that the host routes through point-to-point tunnels, so that Check and Diff cover them too.
+// WithRoutes adds the prefixes behind the routers of the host tunnels, so that Check and Diff cover them too.
 // Summaries stand for more than maxRouted prefixes.
 func (t HostTunnels) WithRoutes(routed []netip.Prefix) HostTunnels {
 	routed = slices.DeleteFunc(cidr.Normalize(routed), func(p netip.Prefix) bool { return p.Addr().IsLinkLocalUnicast() })
@@ -94,7 +94,7 @@ func (t *tester) runTunnels(self Member) {
 		for _, set := range covered(test, true) {
 			t.run(test, set, filter)
 		}
-		if test.Allow || !test.From.Named() || !self.HostTunnels.pointToPoint {
+		if test.Allow || !test.From.Named() || !self.HostTunnels.hasRouter {
 			continue
 		}
 		for _, set := range covered(test, false) {

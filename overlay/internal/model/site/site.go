@@ -99,12 +99,21 @@ type HostTunnel struct {
 	PointToPoint bool
 	// Outer is the last known outer address of that router, or zero. The ACL recognises a router of another organisation by it.
 	Outer netip.Addr
+	// Routers are the clients of a server that have networks behind them. The ACL treats each like the router of PointToPoint.
+	Routers []TunnelRouter
 	// Down keeps the interface down, so that neither the kernel nor a routing daemon has a route through it.
 	Down bool
 	// Revision changes when the tunnel gets a new configuration on the same interface.
 	Revision uint64
 	// QueueLength is the length of the transmit queue in packets; 0 means the kernel's default.
 	QueueLength int
+}
+
+// TunnelRouter is a router behind a HostTunnel. It may forward the packets of any site, and translate their source.
+type TunnelRouter struct {
+	Addresses []netip.Prefix // its addresses in the tunnel
+	Networks  []netip.Prefix // the networks that are known to be behind it
+	Outer     netip.Addr     // its outer address, or zero
 }
 
 // TunnelRoute is a route through a HostTunnel.

@@ -66,15 +66,15 @@ func (c *Reconciler) clientFilter(peers []policy.Member) *policy.Filter {
 }
 
 // AwaitCertificates implements core.Mesh.AwaitCertificates. It reports whether the ACL names a client certificate of
-// this site. If so, it first waits until a pass has applied the attachments of the last SetAttachments. The rules for a
-// certificate then match the address that its client has just received.
+// this site, or may deny a client that is a router. If so, it first waits until a pass has applied the attachments of the last
+// SetAttachments. The rules then match the address that the client has just received.
 //
-// If the ACL names no certificate, no wait is needed. Later rules may name a certificate, but the pass that installs them
+// Otherwise no wait is needed. Later rules may name a certificate, but the pass that installs them
 // reads the attachments after it has read those rules.
 func (c *Reconciler) AwaitCertificates(ctx context.Context) (named bool, _ error) {
 	wanted := c.attachmentsSet.Load()
 	ownSite := c.cfg.Self.Certificate().Site
-	if !policy.NamesCertificateAt(ownSite, c.cfg.Policies.Rules()) && !c.namesCertificates.Load() {
+	if !policy.NamesCertificateAt(ownSite, c.cfg.Policies.Rules()) && !c.namesCertificates.Load() && !c.mayDenyRouterClient() {
 		return false, nil
 	}
 	for c.attachmentsApplied.Load() < wanted {
@@ -85,4 +85,14 @@ func (c *Reconciler) AwaitCertificates(ctx context.Context) (named bool, _ error
 		}
 	}
 	return true, nil
+}
+
+// mayDenyRouterClient reports whether a server has a client that is a router, and a signed or local rule denies.
+func (c *Reconciler) mayDenyRouterClient() bool {
+	c.mu.Lock()
+	hasRouter := slices.ContainsFunc(c.attachments, func(a site.Attachment) bool {
+		return a.HostTunnel != nil && len(a.HostTunnel.Routers) > 0
+	})
+	c.mu.Unlock()
+	return hasRouter && policy.Filter{Rules: c.cfg.Policies.WithLocalRules(c.cfg.Policies.Current().Rules)}.Denies()
 }

@@ -6,10 +6,12 @@ import (
 	"testing"
 	"time"
 
+	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state/statetest"
 )
 
@@ -104,3 +106,48 @@ func TestFarEndOfATunnelDoesNotCountAsThisSite(t *testing.T) {
 		}
 	}
 }
+
+// The client with the address client may translate the LAN of site three to that address, or to its network without a grant.
+func TestClientWithNetworksIsTreatedLikeTheFarEndOfATunnel(t *testing.T) {
+	const lan, client, laptop, nextHop, branch, secondLAN = "10.1.0.5", "10.8.0.2", "10.8.0.3", "10.8.0.4", "172.17.0.5", "172.16.0.5"
+	list := func(text string) (prefixes []netip.Prefix) {
+		for word := range strings.FieldsSeq(text) {
+			prefixes = append(prefixes, netip.MustParsePrefix(word))
+		}
+		return prefixes
+	}
+	for _, acl := range []string{"deny from site:three to site:one", "allow from site:one to any\ndeny from any to any"} {
+		f := newFixture(t)
+		f.Add(f.CA.Gateway("gw-three", "three", "10.3.0.0/16").Record())
+		f.c.attachments = []site.Attachment{{Interface: "tun0", HostTunnel: &site.HostTunnel{
+			Addresses: list("10.8.0.1/24"),
+			Routers:   []site.TunnelRouter{{Addresses: list(client + "/32"), Networks: list("10.3.0.0/16 172.17.0.0/24")}},
+		}}}
+		f.c.cfg.Host = routingHost{f.c.cfg.Host, hostnet.NewRouteTable(
+			hostnet.HostRoute{Prefix: list("10.2.0.0/16")[0], Interface: "tun0", NextHop: netip.MustParseAddr(nextHop)},
+			hostnet.HostRoute{Prefix: list("10.3.0.0/16")[0], Interface: "tun0", NextHop: netip.MustParseAddr(laptop)}, // the iroute decides
+		)}
+		signed := trust.Policy{Delegation: f.CA.Delegation, Time: time.Now(), By: "gw-one", Text: acl + "\n"}
+		if err := f.Policies.Offer(statetest.Must(signed.Sign(f.Self.Mesh, f.CA.Issuing))); err != nil {
+			t.Fatal(err)
+		}
+		f.mustApply(t)
+		for from, allowed := range map[string]bool{client: false, nextHop: false, branch: false, laptop: true, secondLAN: true} {
+			flow := policy.Flow{From: netip.MustParseAddr(from), To: netip.MustParseAddr(lan)}
+			if got := f.host.got.Filter.Inside().Match(flow).Allow; got != allowed {
+				t.Errorf("%q: from %s: allowed is %v", acl, from, got)
+			}
+		}
+		if waits, err := f.c.AwaitCertificates(t.Context()); !waits || err != nil {
+			t.Errorf("%q: a new client does not wait for the filter: %v", acl, err)
+		}
+	}
+}
+
+// routingHost is a Host with routes of its own.
+type routingHost struct {
+	router.Host
+	routes hostnet.RouteTable
+}
+
+func (h routingHost) Facts() hostnet.Facts { return hostnet.Facts{Routes: h.routes} }

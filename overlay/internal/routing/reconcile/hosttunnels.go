@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/engine"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
@@ -19,6 +20,7 @@ func (c *Reconciler) hostTunnelsOf(in engine.Inputs, m *site.Model) policy.HostT
 		return policy.HostTunnels{}
 	}
 	own := c.cfg.Policies.PolicyMember(m.Self).Organisation
+	routes := c.cfg.Host.Facts().Routes
 	var others []policy.Member
 	for _, a := range in.Announcements {
 		// A standalone member has no network, so only the overlay leads there.
@@ -30,11 +32,8 @@ func (c *Reconciler) hostTunnelsOf(in engine.Inputs, m *site.Model) policy.HostT
 		for _, g := range a.Grants {
 			other.Prefixes = in.Imports.AppendAccepted(other.Prefixes, a.Org, g.Prefix)
 		}
-		isForeign := other.Organisation != own
-		for _, tunnel := range m.Attachments {
-			if far := tunnel.FarEnd(); isForeign && len(far) > 0 && c.mayLeadTo(tunnel, a, other.Prefixes) {
-				other.FarEnds = append(other.FarEnds, far...)
-			}
+		if other.Organisation != own {
+			other.FarEnds = c.farEndsAt(m, routes, a, other)
 		}
 		others = append(others, other)
 	}
@@ -46,17 +45,78 @@ func (c *Reconciler) hostTunnelsOf(in engine.Inputs, m *site.Model) policy.HostT
 			}
 		}
 	}
-	return policy.HostTunnelsOf(m, others, connected).WithRoutes(routedToFarEnds(m, c.cfg.Host.Facts()))
+	routers := routersOf(m, routes, others)
+	return policy.HostTunnelsOf(m, others, connected, routers...).WithRoutes(networksOf(routers))
 }
 
-// routedToFarEnds returns the prefixes that the host routes through point-to-point tunnels, such as those that OSPF has learnt.
-func routedToFarEnds(m *site.Model, facts hostnet.Facts) (routed []netip.Prefix) {
+// routersOf returns the routers behind the host tunnels, with the networks that the host routes to them, such as those that
+// OSPF has learnt. others are the gateways of other sites.
+func routersOf(m *site.Model, routes hostnet.RouteTable, others []policy.Member) (routers []site.TunnelRouter) {
 	for _, a := range m.Attachments {
-		if a.HostTunnel != nil && a.HostTunnel.PointToPoint {
-			routed = slices.AppendSeq(routed, facts.Routes.Through(a.Interface))
+		switch t := a.HostTunnel; {
+		case t == nil:
+		case t.PointToPoint:
+			far := site.TunnelRouter{Addresses: a.FarEnd()}
+			for p := range routes.Through(a.Interface) {
+				far.Networks = append(far.Networks, p)
+			}
+			routers = append(routers, far)
+		default:
+			routers = slices.Concat(routers, t.Routers, nextHopsToSites(m, a, routes, others))
 		}
 	}
-	return routed
+	return routers
+}
+
+// nextHopsToSites returns the clients of a server that the host has as the next hop to another site. A next hop says nothing
+// if an iroute chooses the client, or in a route of the server's file, which always has the second address of the pool.
+func nextHopsToSites(m *site.Model, server site.Attachment, routes hostnet.RouteTable, others []policy.Member) (hops []site.TunnelRouter) {
+	iroutes := networksOf(server.HostTunnel.Routers)
+	for p, via := range routes.Through(server.Interface) {
+		isClient := via.IsValid() && !slices.Contains(server.Local, via)
+		if !isClient || m.IsTunnelRoute(server.Interface, p) || slices.ContainsFunc(iroutes, p.Overlaps) {
+			continue
+		}
+		if slices.ContainsFunc(others, func(o policy.Member) bool { return slices.ContainsFunc(o.Prefixes, p.Overlaps) }) {
+			hops = append(hops, site.TunnelRouter{Addresses: []netip.Prefix{cidr.Host(via)}, Networks: []netip.Prefix{p}})
+		}
+	}
+	return hops
+}
+
+func networksOf(routers []site.TunnelRouter) (networks []netip.Prefix) {
+	for _, r := range routers {
+		networks = append(networks, r.Networks...)
+	}
+	return networks
+}
+
+// farEndsAt returns policy.Member.FarEnds of the gateway other, whose announcement is a.
+func (c *Reconciler) farEndsAt(m *site.Model, routes hostnet.RouteTable, a engine.Announcement, other policy.Member) (far []netip.Prefix) {
+	for _, tunnel := range m.Attachments {
+		switch t := tunnel.HostTunnel; {
+		case t == nil:
+		case t.PointToPoint:
+			if c.mayLeadTo(tunnel, a, other.Prefixes) {
+				far = append(far, tunnel.FarEnd()...)
+			}
+		default:
+			for _, client := range slices.Concat(t.Routers, nextHopsToSites(m, tunnel, routes, []policy.Member{other})) {
+				if c.mayBeAt(client, a, other.Prefixes) {
+					far = append(far, client.Addresses...)
+				}
+			}
+		}
+	}
+	return far
+}
+
+// mayBeAt reports whether a router may be at the site of a gateway with the given prefixes. It is mayLeadTo for the client of
+// a server, whose networks are configured and not in transit.
+func (c *Reconciler) mayBeAt(client site.TunnelRouter, a engine.Announcement, prefixes []netip.Prefix) bool {
+	r, known := c.cfg.Registry.Get(a.ID)
+	atEndpoint := known && slices.ContainsFunc(r.Endpoints, func(e netip.AddrPort) bool { return e.Addr().Unmap() == client.Outer })
+	return atEndpoint || len(cidr.Intersect(cidr.Normalize(client.Networks), cidr.Normalize(prefixes))) > 0
 }
 
 // mayLeadTo reports whether the router at the far end of a point-to-point tunnel may be at the site of a gateway with
