@@ -1,9 +1,11 @@
 package attach
 
 import (
+	"regexp"
 	"slices"
 
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
+	"github.com/planetmesh/planetmesh/meshd/internal/serverconf"
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
 
@@ -38,12 +40,16 @@ func (s *Set) holdInterfaces(gone []link, added []spec) (replaced []link, releas
 	all := make(handovers)
 	for _, l := range gone {
 		old, canHandOver := l.(inPlaceLink)
-		succeeds := func(w spec) bool { return sameInterface(l.spec().openVPN, w.openVPN) }
-		if !canHandOver || !slices.ContainsFunc(added, succeeds) {
+		if !canHandOver {
 			continue
 		}
 		h, o := old.handover(), l.spec().openVPN
 		if h.device == nil {
+			continue
+		}
+		succeeds := func(w spec) bool { return sameInterface(o, w.openVPN, h.device.name) }
+		claims := func(w spec) bool { return w.device() == h.device.name && !succeeds(w) } // another entry needs the name
+		if !slices.ContainsFunc(added, succeeds) || slices.ContainsFunc(added, claims) {
 			continue
 		}
 		device, canReopen := h.device.Device.(reopener)
@@ -70,8 +76,9 @@ func (s *Set) holdInterfaces(gone []link, added []spec) (replaced []link, releas
 }
 
 // sameInterface reports whether two entries are one server or tunnel in place, with the same interface and addresses.
-// With other addresses, the host's routes through the interface would lose their next hops anyway.
-func sameInterface(a, b *conf.OpenVPN) bool {
+// With other addresses, the host's routes through the interface would lose their next hops anyway. running is the name that the
+// interface of a has.
+func sameInterface(a, b *conf.OpenVPN, running string) bool {
 	hasFile := func(o *conf.OpenVPN) bool { return o != nil && o.Original() != nil && o.Original().File != nil }
 	if !hasFile(a) || !hasFile(b) {
 		return false
@@ -79,8 +86,12 @@ func sameInterface(a, b *conf.OpenVPN) bool {
 	x, y := a.Original().File.Interface, b.Original().File.Interface
 	sameAddresses := x.Peer == y.Peer && slices.Equal(x.Addresses, y.Addresses)
 	sameKind := a.InPlace() == b.InPlace()
-	return a.Name == b.Name && sameKind && a.Device == b.Device && sameAddresses
+	sameName := b.Device == running || b.Device == serverconf.DynamicDevice && dynamicName.MatchString(running)
+	return a.Name == b.Name && sameKind && sameName && sameAddresses
 }
+
+// dynamicName matches the names that the kernel can choose for serverconf.DynamicDevice.
+var dynamicName = regexp.MustCompile(`^tun\d+$`)
 
 // createDevice returns the interface that a reload holds for an entry, or else a new interface.
 func (s *Set) createDevice(o *conf.OpenVPN) (openvpn.Device, error) {

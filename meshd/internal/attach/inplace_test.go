@@ -62,3 +62,24 @@ func TestRefusedReloadKeepsTheInterfaceOfATunnelInPlace(t *testing.T) {
 		})
 	}
 }
+
+func TestInterfaceStaysIfTheFileNamesItInAnotherWay(t *testing.T) {
+	load := func(device string) *conf.OpenVPN {
+		text := fmt.Appendf(nil, "dev %s\nifconfig 10.9.0.1 10.9.0.2\nsecret key\ncipher AES-256-CBC\n", device)
+		return &loadTunnel(t, map[string][]byte{"key": openvpn.GenerateStaticKey().Encode(), "vtun2.conf": text}).OpenVPN[0]
+	}
+	for _, tt := range []struct {
+		before, running, after string
+		stays                  bool
+	}{
+		{"tun", "tun0", "tun0", true},
+		{"tun", "tun1", "tun", true},
+		{"tun0", "tun0", "tun", true},
+		{"tun", "tun0", "tun1", false},
+		{"tunnel", "tunnel", "tun", false},
+	} {
+		if got := sameInterface(load(tt.before), load(tt.after), tt.running); got != tt.stays {
+			t.Errorf("%+v: got %v", tt, got)
+		}
+	}
+}
