@@ -2,6 +2,7 @@ package policy
 
 import (
 	"fmt"
+	"iter"
 	"net/netip"
 	"slices"
 
@@ -29,9 +30,12 @@ type HostTunnels struct {
 	others    []Member       // the gateways of other sites; each has in Prefixes the addresses that are its own
 	behind    []netip.Prefix // the addresses to which the host tunnels may lead
 	// hasRouter says that a tunnel leads to another router. Only then are own and unattributed set.
-	hasRouter bool
+	hasRouter    bool
 	own          []netip.Prefix // the addresses of this site
 	unattributed []netip.Prefix // the sources that such a router can use, and that no site has
+	routers      []site.TunnelRouter
+	known        []netip.Prefix // the networks that are configured at this site, or behind one of its attachments
+	host         []netip.Prefix // the addresses of this host
 	// translated maps the tunnel address of an attached router to the source that the router has at other sites.
 	translated map[netip.Addr]netip.Addr
 }
@@ -44,7 +48,7 @@ func HostTunnelsOf(m *site.Model, others []Member, connected []netip.Prefix, rou
 	if len(behind) == 0 {
 		return HostTunnels{}
 	}
-	t := HostTunnels{exist: true, behind: behind, translated: make(map[netip.Addr]netip.Addr)}
+	t := HostTunnels{exist: true, behind: behind, routers: routers, translated: make(map[netip.Addr]netip.Addr)}
 	local := slices.Concat(forwarded, m.Self.Granted, m.Map.Behind(m.Self.Granted))
 	for _, other := range m.Others {
 		forwarded = append(forwarded, cidr.Without(other.Connected(), behind)...)
@@ -56,8 +60,9 @@ func HostTunnelsOf(m *site.Model, others []Member, connected []netip.Prefix, rou
 	own := slices.Concat(local, forwarded)
 	for _, p := range connected {
 		local = append(local, p.Masked())
-		own = append(own, cidr.Host(p.Addr()))
+		t.host = append(t.host, cidr.Host(p.Addr()))
 	}
+	t.known = slices.Concat(local, behind)
 	t.others = withOwnAddresses(others, local)
 	ofOthers := addressesOf(Who{}, t.others)
 	var farEnds, networks, clients []netip.Prefix
@@ -69,7 +74,7 @@ func HostTunnelsOf(m *site.Model, others []Member, connected []netip.Prefix, rou
 	for _, a := range m.Attachments {
 		farEnds = append(farEnds, a.FarEnd()...)
 		for _, addr := range a.Local {
-			own = append(own, cidr.Host(addr))
+			t.host = append(t.host, cidr.Host(addr))
 		}
 		if a.HostTunnel != nil && a.HostTunnel.PointToPoint {
 			pointToPoint = true
@@ -78,6 +83,7 @@ func HostTunnelsOf(m *site.Model, others []Member, connected []netip.Prefix, rou
 			clients = append(clients, clientNetworks(a)...)
 		}
 	}
+	own = append(own, t.host...)
 	// ofClients are the sources without a site that the routers among the clients of the servers can use.
 	ofClients := cidr.Difference(cidr.Normalize(clients), slices.Concat(local, forwarded))
 	t.hasRouter = pointToPoint || len(routers) > 0
@@ -205,16 +211,19 @@ func GatewayFilter(self Member, rules, signed []Rule, senders []Member) Filter {
 }
 
 // BesideMeshAt makes Filter.BesideMesh of the gateway self. rules are all rules of that gateway, and signed those of them
-// that every gateway of the organisation has. The result is nil without host tunnels or other sites, and if nothing is denied.
+// that every gateway of the organisation has. The result is nil if no host tunnel can lead to another site or router, and if
+// nothing is denied.
 func BesideMeshAt(self Member, rules, signed []Rule) *Filter {
 	all := addressesOf(Who{}, self.HostTunnels.others)
-	if len(all) == 0 {
+	if len(all) == 0 && len(self.HostTunnels.routers) == 0 {
 		return nil
 	}
 	b := newBesideMeshBuilder(self)
 	b.addToOtherSites(rules, signed)
-	b.filter.Targets[otherSites] = all
-	b.filter.Rules = append(b.filter.Rules, Rule{Allow: true, To: otherSites})
+	if len(all) > 0 {
+		b.filter.Targets[otherSites] = all
+		b.filter.Rules = append(b.filter.Rules, Rule{Allow: true, To: otherSites})
+	}
 	b.addToThisSite(withExitRules(self, rules))
 	if !b.filter.Denies() {
 		return nil
@@ -261,6 +270,7 @@ func (b *besideMeshBuilder) addToThisSite(rules []Rule) {
 		if targets, isGroup := here.Targets[r.To]; isGroup {
 			b.filter.Targets[r.To] = targets
 		}
+		b.denyRouters(r)
 		if b.resolveSource(&r) {
 			b.filter.Rules = t.appendWithin(b.filter.Rules, r)
 		}
@@ -282,7 +292,11 @@ func (b *besideMeshBuilder) addTowards(members []Member, r Rule) {
 		b.filter.Targets[key] = addressesOf(r.To, members)
 	}
 	r.To = key
-	if len(b.filter.Targets[key]) == 0 || !b.resolveSource(&r) {
+	if len(b.filter.Targets[key]) == 0 {
+		return
+	}
+	b.denyRouters(r)
+	if !b.resolveSource(&r) {
 		return
 	}
 	b.filter.Rules = append(b.filter.Rules, r)
@@ -347,4 +361,24 @@ func (f Filter) SitesBesideMesh() []netip.Prefix {
 		return nil
 	}
 	return f.BesideMesh.Targets[otherSites]
+}
+
+// SitesBehind yields the parts of the other sites' grants to which a host tunnel has a route, each with the name of its site.
+func (t HostTunnels) SitesBehind() iter.Seq2[string, netip.Prefix] {
+	return func(yield func(string, netip.Prefix) bool) {
+		routed := slices.Clone(t.known)
+		for _, r := range t.routers {
+			routed = append(routed, r.Networks...)
+		}
+		for _, m := range t.others {
+			for _, grant := range m.Prefixes {
+				overlapping := slices.DeleteFunc(slices.Clone(routed), func(p netip.Prefix) bool { return !p.Overlaps(grant) })
+				for _, p := range cidr.Intersect([]netip.Prefix{grant}, overlapping) {
+					if !yield(m.Site, p) {
+						return
+					}
+				}
+			}
+		}
+	}
 }

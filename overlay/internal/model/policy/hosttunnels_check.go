@@ -72,7 +72,7 @@ func tunnelFilter(self Member, signed []Rule) Filter {
 
 // runTunnels runs the tests for the flows of tunnelFlowsOf.
 //
-// A test for a site covers the addresses that the site is known to have, as an allow rule does. If a test for deny would fail
+// A test for a site or a prefix covers the addresses that it is known to have, as an allow rule does. If a test for deny would fail
 // for the further sources that a deny rule matches, that is only noted, because the operator may know who has those addresses.
 func (t *tester) runTunnels(self Member) {
 	toSelf, toOthers := tunnelFlowsOf(&self)
@@ -94,7 +94,7 @@ func (t *tester) runTunnels(self Member) {
 		for _, set := range covered(test, true) {
 			t.run(test, set, filter)
 		}
-		if test.Allow || !test.From.Named() || !self.HostTunnels.hasRouter {
+		if test.Allow || test.From == (Who{}) || !self.HostTunnels.hasRouter {
 			continue
 		}
 		for _, set := range covered(test, false) {

@@ -183,7 +183,8 @@ func TestRulesForThisSiteAndOrganisationAtATunnelInPlace(t *testing.T) {
 }
 
 // withRouter gives the first member of a mesh a point-to-point tunnel to 10.255.0.2, and the second LAN 192.168.7.0/24.
-func withRouter(mesh Mesh) Mesh {
+// The host routes the networks through that tunnel.
+func withRouter(mesh Mesh, networks ...netip.Prefix) Mesh {
 	near := netip.MustParsePrefix("10.255.0.1/32")
 	tunnel := &site.HostTunnel{Addresses: []netip.Prefix{near}, Peer: netip.MustParseAddr("10.255.0.2"), PointToPoint: true}
 	attachments := []site.Attachment{{Local: []netip.Addr{near.Addr()}, HostTunnel: tunnel}}
@@ -192,7 +193,8 @@ func withRouter(mesh Mesh) Mesh {
 	for i := range others {
 		others[i].Prefixes = others[i].Granted
 	}
-	mesh.Members[0].HostTunnels = HostTunnelsOf(m, others, []netip.Prefix{near, netip.MustParsePrefix("192.168.7.1/24")})
+	far := site.TunnelRouter{Addresses: attachments[0].FarEnd(), Networks: networks}
+	mesh.Members[0].HostTunnels = HostTunnelsOf(m, others, []netip.Prefix{near, netip.MustParsePrefix("192.168.7.1/24")}, far)
 	return mesh
 }
 
@@ -269,5 +271,49 @@ func TestRulesForTunnelAddressesAreNeitherRefusedNorCalledIneffective(t *testing
 	mesh.Members[0].HasHostTunnel = true
 	if err, warnings := f.CheckAllowRules(mesh), mesh.Warnings(f.Rules); err != nil || len(warnings) > 0 {
 		t.Errorf("got %v, and the warnings %v", err, warnings)
+	}
+}
+
+func TestDenyRuleForANetworkCoversTheRouterInFrontOfIt(t *testing.T) {
+	const denyAll, lan, lima, near = "deny from 192.168.4.0/24 to any", "10.1.0.5", "10.2.0.5", "10.255.0.1"
+	const ospf = Protocol(89)
+	for _, tt := range []struct {
+		acl, to  string
+		protocol Protocol
+		port     uint16
+		allowed  bool
+	}{
+		{denyAll, lan, TCP, 22, false},
+		{denyAll, lan, TCP, 179, false},
+		{denyAll, lima, TCP, 22, false},
+		{denyAll, near, TCP, 22, false},
+		{denyAll, near, UDP, 53, false},
+		{denyAll, near, TCP, 179, true},
+		{denyAll, near, UDP, 3784, true},
+		{denyAll, near, ospf, 0, true},
+		{denyAll, "224.0.0.5", ospf, 0, true},
+		{denyAll + " tcp 22", near, TCP, 22, false},
+		{denyAll + " tcp 22", near, TCP, 23, true},
+		{denyAll + " tcp 179", near, TCP, 179, true},
+		{"deny from 192.168.4.0/24 to 10.1.0.128/25", lan, TCP, 22, true},
+		{"deny from 192.168.7.0/24 to any", lan, TCP, 22, true}, // a LAN within the summary route
+		{"deny from 172.16.0.0/24 to any", lan, TCP, 22, true},  // only the default route leads there
+		{"allow from 10.255.0.2 to any\n" + denyAll, lan, TCP, 22, true},
+	} {
+		for _, members := range []int{1, len(newMesh().Members)} {
+			mesh := newMesh()
+			mesh.Members = mesh.Members[:members]
+			self := withRouter(mesh, netip.MustParsePrefix("192.168.0.0/16"), netip.MustParsePrefix("128.0.0.0/1")).Members[0]
+			rules := mustParse(t, tt.acl).Rules
+			flow := Flow{netip.MustParseAddr("10.255.0.2"), netip.MustParseAddr(tt.to), tt.protocol, tt.port}
+			if got := GatewayFilter(self, rules, rules, nil).Inside().Admits(flow); got != tt.allowed {
+				t.Errorf("%+v with %d members: got %v", tt, members, got)
+			}
+		}
+	}
+	f := mustParse(t, "allow from 10.255.0.2 to any\n"+denyAll+"\ntest "+denyAll)
+	warnings, err := f.Check(t.Context(), withRouter(newMesh(), netip.MustParsePrefix("192.168.4.0/24")))
+	if err != nil || !strings.Contains(fmt.Sprint(warnings), "line 1 allows tcp from 10.255.0.2") {
+		t.Errorf("got %q, %v; want a warning of the translated source", warnings, err)
 	}
 }
