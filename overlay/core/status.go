@@ -26,6 +26,8 @@ type Status struct {
 	Findings  []Finding         `json:"findings,omitempty"`  // the warnings with their parts, and notes
 	Counters  map[string]uint64 `json:"counters"`            // refusals and drops by reason, since the start
 
+	// HostRouted are the prefixes of other sites that are not in Routes, and for which the host has a route of its own.
+	HostRouted []HostRoutedStatus `json:"hostRouted,omitempty"`
 	// Unreachable are the prefixes that this host rejects although no route of the mesh has them; only with DeviceTUN.
 	Unreachable []UnreachableStatus `json:"unreachable,omitempty"`
 	// Pools are the prefixes from which leaves get their addresses, and which are routed into the mesh.

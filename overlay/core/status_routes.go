@@ -20,6 +20,12 @@ type RouteStatus struct {
 	Why     string `json:"why"`
 }
 
+// HostRoutedStatus is a prefix of another site that the host routes itself, such as through a tunnel in place.
+type HostRoutedStatus struct {
+	Prefix netip.Prefix `json:"prefix"`
+	Site   string       `json:"site"`
+}
+
 // ConflictStatus names two overlapping grants of different sites.
 type ConflictStatus struct {
 	Prefix netip.Prefix `json:"prefix"`
@@ -73,6 +79,11 @@ func (m *Mesh) addRoutes(s *Status) {
 		})
 	}
 	slices.SortFunc(s.Routes, func(a, b RouteStatus) int { return a.Prefix.Compare(b.Prefix) })
+	for site, p := range m.reconciler.HostRouted() {
+		s.HostRouted = append(s.HostRouted, HostRoutedStatus{Prefix: p, Site: site})
+	}
+	slices.SortFunc(s.HostRouted, func(a, b HostRoutedStatus) int { return a.Prefix.Compare(b.Prefix) })
+	s.HostRouted = slices.Compact(s.HostRouted)
 	s.Pools = slices.Clone(desired.Pools)
 	s.Unreachable = append(s.Unreachable, m.reconciler.Unreachable()...)
 	for _, c := range desired.Conflicts {

@@ -24,6 +24,11 @@ const maxFlows = 4096
 // The flows use these addresses, and the overlay addresses, which are the gateways' own addresses in the mesh.
 // Together the flows match every rule of the policy that applies between src and dst, to that port.
 func flowsBetween(s ctl.Status, policy, src, dst string, port uint16) (flows []core.Flow, _ error) {
+	// The ACL applies to a prefix of a site also if the host routes it, and not the mesh.
+	s.Routes = slices.Clip(s.Routes)
+	for _, r := range s.HostRouted {
+		s.Routes = append(s.Routes, core.RouteStatus{Prefix: r.Prefix, Site: r.Site})
+	}
 	var routes []netip.Prefix
 	for _, r := range s.Routes {
 		routes = append(routes, r.Prefix)

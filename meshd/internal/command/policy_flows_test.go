@@ -33,3 +33,13 @@ func TestSiteStandsForEveryPartOfItsPrefixes(t *testing.T) {
 		}
 	}
 }
+
+func TestSiteStandsForThePrefixesThatTheHostRoutesItself(t *testing.T) {
+	var s ctl.Status
+	s.Routes = []core.RouteStatus{{Prefix: netip.MustParsePrefix("10.1.0.0/24"), Site: "a"}}
+	s.HostRouted = []core.HostRoutedStatus{{Prefix: netip.MustParsePrefix("10.2.0.0/24"), Site: "b"}}
+	flows, err := flowsBetween(s, "", "b", "a", 22)
+	if err != nil || len(flows) != 1 || flows[0].From != netip.MustParseAddr("10.2.0.1") {
+		t.Errorf("got %v, %v; want a flow from 10.2.0.1", flows, err)
+	}
+}

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/planetmesh/planetmesh/overlay/internal/model/engine"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
@@ -73,5 +74,52 @@ func TestTestLinesNameTheGatewaysWhoseTunnelsTheyLeaveOut(t *testing.T) {
 	warnings, err := s.Check(t.Context(), "f", "deny from any to site:two\ntest deny from any to site:two")
 	if err != nil || len(warnings) != 1 || !strings.HasSuffix(warnings[0], "on: gw-two") {
 		t.Errorf("got %q, %v; want a warning that names gw-two", warnings, err)
+	}
+}
+
+// numbered is a Reconciler with a tunnel to 10.1.255.2, which lies in the grant of this gateway. The host keeps the route to 10.3.0.0/16.
+type numbered struct{ grants }
+
+var farEnd = netip.MustParseAddr("10.1.255.2")
+
+func (numbered) BehindHostTunnel(addr netip.Addr) bool { return addr == farEnd }
+
+func (r numbered) Member() policy.Member {
+	m, self := r.Site(), r.grants.Member()
+	m.Attachments = []site.Attachment{{HostTunnel: &site.HostTunnel{
+		Addresses: []netip.Prefix{netip.MustParsePrefix("10.1.255.1/32")}, Peer: farEnd, PointToPoint: true,
+	}}}
+	two := policy.Member{Organisation: self.Organisation, Site: "two", Prefixes: []netip.Prefix{netip.MustParsePrefix("10.2.0.0/16")}}
+	self.HostTunnels = policy.HostTunnelsOf(m, []policy.Member{two}, nil)
+	return self
+}
+
+func (r numbered) Owner(addr netip.Addr) (trust.GatewayID, bool) {
+	id, routed := r.grants.Owner(addr)
+	return id, routed && !netip.MustParsePrefix("10.3.0.0/16").Contains(addr)
+}
+
+func (r numbered) Desired() engine.Desired {
+	p := netip.MustParsePrefix("10.3.0.0/16")
+	id, _ := r.grants.Owner(p.Addr())
+	return engine.Desired{Refused: []engine.Refused{{Prefix: p, Peer: id, Collides: true}}}
+}
+
+func TestVerdictWhereTheRoutesOfTheMeshDoNotShowThePath(t *testing.T) {
+	l := peerstest.New()
+	statetest.Must(l.Registry.PutOwn(l.Gateway.Record()))
+	l.Add(l.CA.Gateway("gw-two", "two", "10.2.0.0/16").Record())
+	l.Add(l.CA.Gateway("gw-three", "three", "10.3.0.0/16").Record())
+	s, _ := newService(t, l, peerapitest.Network{})
+	s.cfg.Reconciler = numbered{grants{l}}
+	const acl = "allow from site:one to any\ndeny from any to any"
+	for ends, line := range map[[2]string]int{
+		{"10.1.255.2", "10.1.0.5"}: 2, {"10.1.255.2", "10.2.0.5"}: 2, {"10.1.0.5", "10.1.255.2"}: 1, {"10.1.0.5", "10.1.0.6"}: 0,
+		{"10.1.0.5", "10.3.0.5"}: 1, {"10.3.0.5", "10.1.0.5"}: 2,
+	} {
+		flow := meshtypes.Flow{From: netip.MustParseAddr(ends[0]), To: netip.MustParseAddr(ends[1]), Protocol: "icmp"}
+		if got, err := s.Try("f", acl, flow); err != nil || got.Line != line {
+			t.Errorf("%v: %+v, %v; want line %d", ends, got, err, line)
+		}
 	}
 }

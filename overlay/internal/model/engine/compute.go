@@ -417,7 +417,9 @@ func (c *computation) refuse(a *Announcement, p netip.Prefix, reason string) {
 		if reason == c.in.Imports.refusal(a.Org, p) {
 			toImport = c.in.Imports.remedy(a.Org, p)
 		}
-		c.out.Refused = append(c.out.Refused, Refused{p, a.ID, a.Name, a.Site, reason, toImport})
+		ofHost, isLocal := c.local[p]
+		collides := isLocal && reason == ofHost && c.in.Imports.refusal(a.Org, p) == ""
+		c.out.Refused = append(c.out.Refused, Refused{p, a.ID, a.Name, a.Site, reason, toImport, collides})
 	}
 }
 

@@ -160,4 +160,5 @@ type Refused struct {
 	Site     string
 	Reason   string
 	ToImport string // how the operator lifts the refusal, if the reason is that Inputs.Imports refuses the route
+	Collides bool   // the only reason is that the host keeps the prefix for itself
 }

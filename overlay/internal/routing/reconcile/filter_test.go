@@ -1,6 +1,7 @@
 package reconcile
 
 import (
+	"maps"
 	"net/netip"
 	"strings"
 	"testing"
@@ -151,3 +152,14 @@ type routingHost struct {
 }
 
 func (h routingHost) Facts() hostnet.Facts { return hostnet.Facts{Routes: h.routes} }
+
+func TestSiteThatAnnouncesNothingIsKnownBehindAHostTunnel(t *testing.T) {
+	f := newFixture(t)
+	lan := netip.MustParsePrefix("10.3.0.0/24")
+	f.Add(f.CA.Gateway("gw-three", "three", "10.3.0.0/16").Record(func(r *record.Record) { r.Routes = nil }))
+	f.c.attachments = []site.Attachment{{Interface: "vtun3", HostTunnel: &site.HostTunnel{Routes: []site.TunnelRoute{{Prefix: lan}}}}}
+	f.mustApply(t)
+	if got := maps.Collect(f.c.HostRouted()); len(got) != 1 || got["three"] != lan {
+		t.Errorf("got %v, want %v of site three", got, lan)
+	}
+}

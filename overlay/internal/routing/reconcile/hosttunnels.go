@@ -1,6 +1,7 @@
 package reconcile
 
 import (
+	"iter"
 	"net/netip"
 	"slices"
 
@@ -144,4 +145,27 @@ func (c *Reconciler) BehindHostTunnel(addr netip.Addr) bool {
 	m := c.Site()
 	route, _ := c.cfg.Host.Facts().Overrides(addr, netip.Prefix{}) // without a route, the interface is ""
 	return m.IsHostTunnel(m.Locate(addr).Interface) || m.IsHostTunnel(route.Interface)
+}
+
+// HostRouted yields the prefixes of other sites that have a route of the host and none of the mesh, each with its site, and
+// some more than once. Either the host's route is in the way, or a host tunnel leads to a site that announces nothing now.
+func (c *Reconciler) HostRouted() iter.Seq2[string, netip.Prefix] {
+	return func(yield func(string, netip.Prefix) bool) {
+		desired := c.Desired()
+		for _, r := range desired.Refused {
+			if r.Collides && !yield(r.Site, r.Prefix) {
+				return
+			}
+		}
+		tunnels := c.hostTunnels.Load()
+		if tunnels == nil {
+			return
+		}
+		for name, p := range tunnels.SitesBehind() {
+			_, routed := c.Owner(p.Addr())
+			if !routed && c.BehindHostTunnel(p.Addr()) && !yield(name, p) {
+				return
+			}
+		}
+	}
 }
