@@ -29,6 +29,11 @@ const (
 	// stretchFactor times the excess, and by as much for the slack of this gateway.
 	toleratedSpread = 500 * time.Millisecond
 	stretchFactor   = 5
+	// Traffic must move to another path within 30 s. So a slow peer with traffic adds at most these times to the probe
+	// interval, to the first timeout, and to the burst and its timeout.
+	maxBusyStretch = 5 * time.Second
+	maxBusyTimeout = 8 * time.Second
+	maxBusyMargin  = 3 * time.Second
 	// rttPeriod is how long a sample stays in rttRange at least.
 	rttPeriod = 30 * time.Second
 )
@@ -68,7 +73,25 @@ func (r *rttRange) spread() time.Duration {
 // margin returns how much longer than usual a reply of an overloaded peer may take.
 func (a *address) margin() time.Duration {
 	spread := max(a.recent.spread(), a.peer.prober.slowPeers.delay(time.Now()))
-	return min(spreadFactor*spread, maxSpreadMargin)
+	return a.limitIfBusy(min(spreadFactor*spread, maxSpreadMargin), maxBusyMargin)
+}
+
+// limitIfBusy returns d, but at most limit while packets are sent to the peer.
+func (a *address) limitIfBusy(d, limit time.Duration) time.Duration {
+	if a.peer.busy(time.Now()) {
+		return min(d, limit)
+	}
+	return d
+}
+
+// waitedOutOutage reports whether the reply to a probe has only waited for the end of an outage, as when a link stalls or
+// the peer is suspended. Its RTT then says nothing about the next reply, unless such outages follow each other.
+func (a *address) waitedOutOutage(probe *pendingProbe, now time.Time) bool {
+	relapse := a.relapsed
+	if a.dead {
+		relapse = now.Sub(a.lastOutage[1]) < rttPeriod
+	}
+	return a.validated && a.wasDeadAt(probe.sent) && !relapse && now.Sub(probe.sent) > 2*max(a.rtt, toleratedSpread)
 }
 
 // slowPeers has the last late replies of three different peers, the oldest first. If several peers are overloaded, as when
@@ -101,13 +124,13 @@ func (s *slowPeers) delay(now time.Time) (longest time.Duration) {
 // stretched returns the probe interval d, lengthened if either end is overloaded. A slow gateway thus gets fewer probes
 // from all its peers. The result still keeps a NAT open.
 func (a *address) stretched(d time.Duration) time.Duration {
-	delay := max(0, a.recent.spread()-toleratedSpread) + a.peer.prober.slack
-	return max(d, min(d+stretchFactor*delay, maxPathInterval))
+	forPeer := a.limitIfBusy(stretchFactor*max(0, a.recent.spread()-toleratedSpread), maxBusyStretch)
+	return max(d, min(d+forPeer+stretchFactor*a.peer.prober.slack, maxPathInterval))
 }
 
 // reportDelay passes the queueing delay of a reply to the budget. The delay at a relay is not this gateway's.
 func (p *Prober) reportDelay(probe *pendingProbe, now time.Time) {
-	if probe.size != probeSize {
+	if probe.size != probeSize || probe.to.waitedOutOutage(probe, now) {
 		return
 	}
 	rtt := now.Sub(probe.sent)

@@ -67,6 +67,27 @@ func TestPeerThatAnswersLateStaysUpAndGetsFewerProbes(t *testing.T) {
 	})
 }
 
+func TestFailureAfterAStallIsFoundInTime(t *testing.T) {
+	for stall, limit := range map[time.Duration]time.Duration{2500 * time.Millisecond: 25 * time.Second, 15 * time.Second: 9 * time.Second} {
+		inPair(t, func(n *network, a, b *host, _ func(func()) int) {
+			a.keepBusy()
+			a.prober.ProbeCurrent(b.id)
+			for left := stall; left > 0; left -= 100 * time.Millisecond { // All probes arrive at the end of the stall.
+				n.mu.Lock()
+				n.behind = left
+				n.mu.Unlock()
+				pass(100 * time.Millisecond)
+			}
+			pass(200 * time.Millisecond)
+			if !a.path(b).Alive {
+				t.Fatalf("the path is dead after a stall of %v", stall)
+			}
+			n.setDark("192.0.2.2", true)
+			until(t, limit, "its death", func() bool { return !a.path(b).Alive })
+		})
+	}
+}
+
 func TestStalledPeerStaysUpWhileSeveralOthersAreSlow(t *testing.T) {
 	t.Parallel()
 	for slowPeers, staysUp := range map[int]bool{2: false, 3: true} {
