@@ -130,3 +130,24 @@ func TestDoctorFindsAFilterBeforeTheGatewayDoes(t *testing.T) {
 		})
 	}
 }
+
+// Sparse traffic often misses a keepalive, and each miss starts a test for filters.
+func TestRandomLossIsNoFilterOfAES(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		w := NewWorld(t, WorldOptions{Gateways: 2, Carrier: WireGuard, Quiet: true, Network: wide})
+		defer w.Close()
+		w.StartAll()
+		w.MustConverge(time.Minute)
+		lossy := Link{Delay: wide.Delay, Loss: 0.25}
+		w.SetLink(0, 1, lossy)
+		w.SetLink(1, 0, lossy)
+		for number := range uint16(200) {
+			w.Send(0, 1, 1+number)
+			time.Sleep(15 * time.Second) // virtual
+		}
+		if got := w.Gateway(0).mesh.Status().Peers[0].Cipher; got != bestCipher() {
+			t.Errorf("the pair uses %s", got)
+		}
+	})
+}

@@ -20,14 +20,15 @@ func (p *Port) updateCipherLocked(pe *peer) {
 }
 
 // A filter may know WireGuard's four types and drop the fifth. So each probe in dataFrame follows copies in aesFrame,
-// and its reply follows their replies. A reply in dataFrame that arrives alone shows such a filter in either direction.
+// and its reply follows their replies. Replies in dataFrame that keep arriving alone show such a filter in either direction.
 const (
 	aesCopies = 3           // a single copy could be lost by chance
+	aesTests  = 4           // at 25 % loss in each direction, so many replies in a row arrive alone once in 20,000 tests
 	aesLead   = time.Second // how long before a reply in dataFrame the replies to the copies may arrive
 )
 
-// showsAESFilter reports whether a reply in dataFrame has arrived alone.
-func (pe *peer) showsAESFilter() bool {
+// lacksAESReply reports whether a reply in dataFrame has arrived alone.
+func (pe *peer) lacksAESReply() bool {
 	return pe.endpoint.aes.Load() && time.Since(time.Unix(0, pe.lastAESReply.Load())) >= aesLead
 }
 

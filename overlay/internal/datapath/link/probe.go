@@ -261,8 +261,12 @@ func (p *Port) receiveProbe(b []byte, f frame, from conn.Endpoint) {
 		p.counters.format.Add(1)
 	case f == aesFrame: // the prober waits for the reply in dataFrame
 		owner.peer.lastAESReply.Store(time.Now().UnixNano())
-	case f == dataFrame && owner.peer.showsAESFilter():
-		p.avoidAES(owner.peer) // the prober lacks this reply, so it sends another framed probe, which tells the peer
+		owner.peer.loneReplies.Store(0)
+	case f == dataFrame && owner.peer.lacksAESReply():
+		// The prober lacks this reply, so it sends another framed probe, which repeats the test or tells the peer.
+		if owner.peer.loneReplies.Add(1) >= aesTests {
+			p.avoidAES(owner.peer)
+		}
 	default:
 		pr.WireGuard = keys.peerWireGuard
 		p.receiveReply(owner, pr, from)

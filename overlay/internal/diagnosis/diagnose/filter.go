@@ -2,8 +2,12 @@ package diagnose
 
 import (
 	"context"
+	"slices"
+	"strings"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
+	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 )
@@ -29,6 +33,15 @@ func (s *Service) underlay(ctx context.Context, up []*record.Record) Diagnosis {
 		out.skip("filters on the path to %s: the test has not ended within %v", list(undecided), filterTimeout)
 	}
 	return out
+}
+
+// filtersTo tests the path to a peer, and returns the findings about filters on it, also the note about a filter of AES.
+func (s *Service) filtersTo(ctx context.Context, r *record.Record) []finding.Finding {
+	s.testForFilter(ctx, r)
+	return slices.DeleteFunc(s.cfg.Report.Findings(), func(f finding.Finding) bool {
+		namesPeer := slices.Contains(strings.Fields(strings.ReplaceAll(f.Cause, ",", " ")), nameOf(r))
+		return f.Check != check.BlockedPath || !namesPeer
+	})
 }
 
 // testForFilter waits until the prober has tested the path to a peer. A filter then has a finding in the status.

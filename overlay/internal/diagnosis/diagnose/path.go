@@ -56,7 +56,8 @@ func (t *tracer) path(ctx context.Context) bool {
 	}
 	if missing := t.lostInTunnel(); missing != "" {
 		// The warning "impair" says that this gateway impairs its traffic on purpose, for WAN emulation.
-		return t.stop(stagePath, "the tunnel loses the packets", append(t.warnings([]check.Check{check.Impair}), finding.Finding{
+		causes := append(t.warnings([]check.Check{check.Impair}), t.filtersTo(ctx, t.far)...)
+		return t.stop(stagePath, "the tunnel loses the packets", append(causes, finding.Finding{
 			Check: check.TunnelLoss, Cause: missing + ", although probes pass between the two",
 			Fix: "see the dropped packets and impairments in meshd status on both gateways, and look for a filter in the underlay that drops WireGuard packets",
 		})...)
