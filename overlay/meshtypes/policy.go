@@ -21,6 +21,8 @@ type Policy struct {
 	Pending bool `json:"pending,omitempty"`
 	// Installing are the gateways of Behind that have Text, and have not installed its rules yet.
 	Installing []string `json:"installing,omitempty"`
+	// Unknown are the gateways that may or may not enforce this version, because neither they nor an issuer answer.
+	Unknown []string `json:"unknown,omitempty"`
 	// Unenforced are the gateways that forward packets without the deny rules of Text: their nftables rules do not load,
 	// or they cannot end offloaded flows.
 	Unenforced []string `json:"unenforced,omitempty"`

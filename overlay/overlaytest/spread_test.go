@@ -112,7 +112,9 @@ func TestEveryGatewayKnowsWhoLacksTheACL(t *testing.T) {
 		expect("after a change", w.Gateway(1))
 		issuer.Crash()
 		time.Sleep(30 * time.Second)
-		expect("without the issuer", w.Gateway(2))
+		if p := w.Gateway(2).mesh.Trust().Policy(); len(p.Behind) > 0 || !slices.Equal(p.Unknown, []string{off.Name}) {
+			t.Errorf("without the issuer, %v lack the ACL, and %v may lack it; want only that %s may", p.Behind, p.Unknown, off.Name)
+		}
 		if err := issuer.Start(); err != nil {
 			t.Fatal(err)
 		}

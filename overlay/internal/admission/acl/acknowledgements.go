@@ -49,11 +49,21 @@ func (s *Service) askLagging() {
 	s.lagging.asked, s.lagging.about = time.Now(), current
 }
 
+// lags reports whether a record does not show an ACL in force.
+func lags(r *record.Record, p *policydb.Policy) bool {
+	return p.Stamp.After(r.Policy) || r.Capabilities&record.PolicyNotInForce != 0
+}
+
+// reachesIssuer reports whether this gateway is an issuer, or can ask one.
+func (s *Service) reachesIssuer() bool {
+	answers := func(r *record.Record) bool { return r.ID == s.cfg.Self.ID || s.cfg.Peers.Alive(r.ID) }
+	return slices.ContainsFunc(s.cfg.Registry.Issuers(), answers)
+}
+
 // laggingRecords returns the other gateways of this organisation whose records do not show an ACL in force, in random order.
 func (s *Service) laggingRecords(p *policydb.Policy) []*record.Record {
 	records := slices.DeleteFunc(s.cfg.Registry.Members(), func(r *record.Record) bool {
-		lags := p.Stamp.After(r.Policy) || r.Capabilities&record.PolicyNotInForce != 0
-		return !lags || r.ID == s.cfg.Self.ID || r.Leaf() || !s.cfg.Registry.SameOrganisation(r)
+		return !lags(r, p) || r.ID == s.cfg.Self.ID || r.Leaf() || !s.cfg.Registry.SameOrganisation(r)
 	})
 	return peers.Sample(records, len(records))
 }
