@@ -340,7 +340,11 @@ func (e events) enrolment(ctx context.Context, request []byte, from via.Path) ([
 	return reply, err
 }
 
-func (e events) streamRefused(id GatewayID) { e.m.introducer.Refused(id) }
+// streamRefused asks why a peer refuses this gateway. The reply to a probe says whether the peer knows a clone.
+func (e events) streamRefused(id GatewayID) {
+	e.m.introducer.Refused(id)
+	e.m.prober.ProbeCurrent(id)
+}
 
 func (e events) streamPath(id GatewayID) (via.Path, bool) {
 	p, ok := e.m.prober.Path(id)
