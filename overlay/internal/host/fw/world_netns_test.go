@@ -113,6 +113,13 @@ func newWorld(t *testing.T) (lan, far *peer) {
 		ip route add default via 192.168.10.1; ip route add default via fd10::1`)
 	far.sh(t, `ip addr add 192.168.20.2/24 dev e0; ip addr add fd20::2/64 dev e0
 		ip route add default via 192.168.20.1; ip route add default via fd20::1`)
+	// Even without duplicate address detection, a new IPv6 address is tentative until a worker of the kernel has run.
+	const awaitAddresses = `for l in lan0 pm0 e0; do
+		while ip -6 addr show dev $l scope global tentative 2>/dev/null | grep -q inet6; do sleep 0.01; done
+	done`
+	sh(t, awaitAddresses)
+	lan.sh(t, awaitAddresses)
+	far.sh(t, awaitAddresses)
 	return lan, far
 }
 
