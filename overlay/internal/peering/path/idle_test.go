@@ -17,7 +17,8 @@ func TestIdlePathRestsAndIsKeptOpen(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
 		var kept atomic.Int64
-		a := n.add(1, Config{Keepalive: func(via.Path) { kept.Add(1) }}, "192.0.2.1:51820")
+		// With this ID, its successor is a stranger.
+		a := n.add(1, Config{Self: gatewayID(9), Keepalive: func(via.Path) { kept.Add(1) }}, "192.0.2.1:51820")
 		b, lookout := n.add(2, Config{}, "192.0.2.2:51820"), n.add(3, Config{}, "192.0.2.3:51820")
 		n.run(a, b, lookout)
 		a.strangers(400)
@@ -72,11 +73,25 @@ func TestIdleGatewaySendsAProbeASecondAtAnySize(t *testing.T) {
 	for _, peers := range []int{10, 32, 40, 100} {
 		synctest.Test(t, func(t *testing.T) {
 			centre, _ := starOf(t, peers, Traits{})
-			if rate := float64(probesIn(centre, 10*time.Minute)) / 600; rate < 0.7 || rate > 1.15 {
+			if rate := float64(probesIn(centre, 10*time.Minute)) / 600; rate < 0.7 || rate > 1.35 { // with the reflector and the successor
 				t.Errorf("%.2f probes a second to %d peers", rate, peers)
 			}
 		})
 	}
+}
+
+func TestFailureOfTheSuccessorIsFoundWithinSeconds(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		centre, hosts := starOf(t, 40, Traits{})
+		successor := hosts[1]
+		for range 5 {
+			centre.net.setDark(successor.addrs[0].Addr().String(), true)
+			until(t, 9*time.Second, "its death", func() bool { return !centre.path(successor).Alive })
+			centre.net.setDark(successor.addrs[0].Addr().String(), false)
+			pass(2 * time.Minute)
+		}
+	})
 }
 
 func TestPeerOfThePreviousReleaseGetsTheProbesThatItExpects(t *testing.T) {
@@ -170,7 +185,7 @@ func TestLookoutIsRelieved(t *testing.T) {
 
 func TestSuspicionHasTheNeighboursAskedButNotWithoutEnd(t *testing.T) {
 	t.Parallel()
-	for strangers, want := range map[int][]int{30: {2, 4, 5, 6}, 400: {2, 4, 5, 6}} {
+	for strangers, want := range map[int][]int{30: {2, 5, 6}, 400: {2, 4, 5, 6}} { // In the small mesh, 4 is probed soon anyway.
 		synctest.Test(t, func(t *testing.T) {
 			n := newNetwork(t)
 			a := n.add(3, Config{Self: gatewayID(3)}, "192.0.2.3:51820")

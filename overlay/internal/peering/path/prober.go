@@ -47,6 +47,7 @@ type Prober struct {
 	checklist          queue[*address] // unvalidated addresses that are due and wait for the budget
 	sweep              sweep
 	reflector          reflector
+	next               *peer         // the cached result of successor; nil after the gateways have changed
 	lastNeighbourProbe time.Time     // when OnSuspicion last probed the neighbours
 	startingUntil      time.Time     // see noteFirstReply
 	nextRound          time.Time     // when the timer of Run fires
@@ -128,6 +129,7 @@ func (p *Prober) peerOrNew(id trust.GatewayID, now time.Time) *peer {
 	if pe == nil {
 		pe = &peer{id: id, prober: p, downSince: now, watch: watch{requested: p.watched[id]}}
 		p.peers[id] = pe
+		p.next = nil
 		pe.searchRelays(now) // A peer without any candidate needs relays too.
 	}
 	return pe
@@ -171,6 +173,7 @@ func (p *Prober) RemovePeer(id trust.GatewayID) {
 	p.mu.Lock()
 	if pe := p.peers[id]; pe != nil {
 		delete(p.peers, id)
+		p.next = nil
 		delete(p.leaves, id)
 		delete(p.tlsPaths, id)
 		p.timers.remove(pe)
