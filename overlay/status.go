@@ -21,6 +21,7 @@ type Status struct {
 	Findings  []Finding         `json:"findings,omitempty"`  // the warnings with their parts, and notes
 	Counters  map[string]uint64 `json:"counters"`            // refusals and drops by reason, since the start
 
+	HostRouted  []HostRoutedStatus  `json:"hostRouted,omitempty"`  // prefixes of other sites that this host routes itself
 	Unreachable []UnreachableStatus `json:"unreachable,omitempty"` // prefixes that this host rejects; only with DeviceTUN
 	Pools       []netip.Prefix      `json:"pools,omitempty"`       // the prefixes from which leaves get their addresses
 	LeafSites   []LeafSiteStatus    `json:"leafSites,omitempty"`   // the sites of the known leaves
@@ -54,6 +55,6 @@ func statusOf(s core.Status) Status {
 	return Status{
 		Version: s.Version, Time: s.Time, Mesh: s.Mesh, Self: s.Self, Peers: s.Peers, Routes: s.Routes,
 		Conflicts: s.Conflicts, Refused: s.Refused, Warnings: s.Warnings, Findings: findings, Counters: s.Counters,
-		Unreachable: s.Unreachable, Pools: s.Pools, LeafSites: s.LeafSites,
+		HostRouted: s.HostRouted, Unreachable: s.Unreachable, Pools: s.Pools, LeafSites: s.LeafSites,
 	}
 }

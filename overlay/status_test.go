@@ -13,6 +13,7 @@ func TestStatusHasEveryFieldOfTheGatewaysStatus(t *testing.T) {
 		"version": 1, "time": "2026-01-02T03:04:05Z", "mesh": {"name": "acme"}, "self": {"site": "zurich"},
 		"peers": [{"site": "lagos"}], "routes": [{"site": "lima"}], "conflicts": [{"winner": "a"}], "refused": [{"gateway": "b"}],
 		"warnings": ["w"], "counters": {"drops": 2}, "unreachable": [{"site": "c"}], "pools": ["10.9.0.0/16"], "leafSites": [{"leaves": 3}],
+		"hostRouted": [{"site": "h"}],
 		"findings": [{"check": "lan", "note": true, "cause": "d", "fix": "e", "command": "f", "host": "g", "prefix": "10.1.0.0/24"}]
 	}`
 	var inner core.Status

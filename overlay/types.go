@@ -243,6 +243,9 @@ type ConflictStatus = core.ConflictStatus
 // RefusedStatus names a route that is not installed; see [core.RefusedStatus].
 type RefusedStatus = core.RefusedStatus
 
+// HostRoutedStatus names a prefix of another site that this host routes itself; see [core.HostRoutedStatus].
+type HostRoutedStatus = core.HostRoutedStatus
+
 // UnreachableStatus names a prefix that this host rejects; see [meshtypes.UnreachableStatus].
 type UnreachableStatus = meshtypes.UnreachableStatus
 
