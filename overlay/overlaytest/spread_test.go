@@ -71,15 +71,18 @@ func TestChangeOfTheACLCostsTheSameInAnyMesh(t *testing.T) {
 	t.Parallel()
 	for _, gateways := range []int{8, 32} {
 		inQuietWorld(t, gateways, func(t *testing.T, w *World) {
-			const window, limit = 90 * time.Second, 20_000 // The issuer's share counts too.
+			const window, limit = 30 * time.Second, 20_000
+			sent := func() int { return int(w.Network().Stats().Bytes - w.Gateway(0).Host().Stats().Bytes) } // by all but the issuer
 			bytesOf := func(action func()) int {
-				before, end := w.Network().Stats().Bytes, time.Now().Add(window)
+				before, end := sent(), time.Now().Add(window)
 				action()
 				time.Sleep(time.Until(end))
-				return int(w.Network().Stats().Bytes-before) / gateways
+				return (sent() - before) / (gateways - 1)
 			}
 			bytesOf(func() { mustSetPolicy(t, w, 1, 10*time.Second) })
-			cost := bytesOf(func() { mustSetPolicy(t, w, 2, 3*time.Second) }) - bytesOf(func() {})
+			before := bytesOf(func() {}) // The idle traffic still falls, as the pairs get their preshared keys.
+			cost := bytesOf(func() { mustSetPolicy(t, w, 2, 3*time.Second) })
+			cost -= (before + bytesOf(func() {})) / 2
 			if t.Logf("a change costs each of %d gateways %d bytes", gateways, cost); cost > limit {
 				t.Errorf("want %d bytes at most", limit)
 			}

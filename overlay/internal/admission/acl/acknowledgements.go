@@ -11,7 +11,7 @@ import (
 )
 
 // A gateway reports a new ACL only to the issuers. Elsewhere, and at an issuer that has missed the report, its record may
-// therefore show an older ACL than it has. Whoever needs to know asks.
+// therefore show an older ACL than it has. A gateway that needs to know asks.
 
 // Acknowledgements is the part of replicate.Broadcaster that brings the records of other gateways up to date.
 type Acknowledgements interface {
@@ -54,10 +54,11 @@ func lags(r *record.Record, p *policydb.Policy) bool {
 	return p.Stamp.After(r.Policy) || r.Capabilities&record.PolicyNotInForce != 0
 }
 
-// reachesIssuer reports whether this gateway is an issuer, or can ask one.
-func (s *Service) reachesIssuer() bool {
+// getsAcknowledgements reports whether this gateway is an issuer, can ask one, or gets the records by gossip for lack of issuers.
+func (s *Service) getsAcknowledgements() bool {
 	answers := func(r *record.Record) bool { return r.ID == s.cfg.Self.ID || s.cfg.Peers.Alive(r.ID) }
-	return slices.ContainsFunc(s.cfg.Registry.Issuers(), answers)
+	issuers := s.cfg.Registry.Issuers()
+	return len(issuers) == 0 || slices.ContainsFunc(issuers, answers)
 }
 
 // laggingRecords returns the other gateways of this organisation whose records do not show an ACL in force, in random order.
