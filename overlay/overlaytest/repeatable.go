@@ -1,6 +1,7 @@
 package overlaytest
 
 import (
+	"bytes"
 	"encoding/binary"
 	"math/rand/v2"
 	"slices"
@@ -11,11 +12,16 @@ import (
 	"github.com/planetmesh/planetmesh/planet"
 )
 
-// The first byte of a fragment (docs/dev/protocol.md, section 3), and the size of a WireGuard keepalive.
+// The first byte of a fragment (docs/dev/protocol.md, section 3), and the sizes of a WireGuard keepalive and of a probe
+// that looks like a transport message.
 const (
-	typeFragment  = 0xA1
-	keepaliveSize = 32
+	typeFragment    = 0xA1
+	keepaliveSize   = 32
+	framedProbeSize = 144
 )
+
+// probeHeader is the type and the version of a probe.
+var probeHeader = []byte{0x80, 1}
 
 // repeatable is the state of Network.MakeRepeatable. Network.mu guards all fields.
 type repeatable struct {
@@ -37,11 +43,12 @@ func (n *Network) MakeRepeatable() {
 }
 
 // carriesData reports whether a datagram carries a packet of a program. Such a datagram is a fragment, or a WireGuard
-// transport message that is longer than a keepalive.
+// transport message that is longer than a keepalive and is no framed probe.
 func carriesData(b []byte) bool {
 	isFragment := len(b) > 0 && b[0] == typeFragment
 	hasPayload := len(b) > keepaliveSize && udp.IsTransport(b[0])
-	return isFragment || hasPayload
+	isFramedProbe := len(b) == framedProbeSize && bytes.HasPrefix(b[4:], probeHeader)
+	return isFragment || hasPayload && !isFramedProbe
 }
 
 // exempts reports whether a datagram is exempt from delay and outages. That is true for a WireGuard handshake message,
