@@ -85,14 +85,15 @@ func newWorld(t testing.TB, n int, o overlaytest.Options) *world {
 // view is what a gateway knows of all others, as text to compare.
 func view(m *core.Mesh) string {
 	s := m.Status()
-	lines := []string{fmt.Sprint(s.Self.Gateway, " ", s.Self.Sequence, " ", s.Self.Routes[0].Prefix)}
+	contents := core.ContentHashes(m) // Sequence numbers may differ, because only the issuers get the acknowledgements of an ACL.
+	lines := []string{fmt.Sprintf("%s %x %v", s.Self.Gateway, contents[s.Self.ID], s.Self.Routes[0].Prefix)}
 	routes := make(map[string]netip.Prefix)
 	for _, r := range s.Routes {
 		routes[r.Gateway] = r.Prefix
 	}
 	for _, p := range s.Peers {
 		if p.State == core.PeerUp {
-			lines = append(lines, fmt.Sprint(p.Gateway, " ", p.Sequence, " ", routes[p.Gateway]))
+			lines = append(lines, fmt.Sprintf("%s %x %v", p.Gateway, contents[p.ID], routes[p.Gateway]))
 		}
 	}
 	slices.Sort(lines)
