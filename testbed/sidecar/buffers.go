@@ -78,7 +78,7 @@ func (s *supervisor) interruptWriters() {
 	var writers []process
 	var forks, threaded []holder
 	for _, h := range s.holders() {
-		hasResults := h.direct || h.unproven || len(h.files) > 0
+		hasResults := h.direct || h.unproven || h.wrapped || len(h.files) > 0
 		if h.graceful || !h.catches(unix.SIGINT) || h.isFilter() || !hasResults {
 			continue
 		}
@@ -147,12 +147,14 @@ func (s *supervisor) drain() {
 }
 
 // stop ends the program at the end of the run, and returns its exit code. A program may handle SIGTERM and still exit
-// without flushing. That shows only as a line that is cut off, or as an empty file.
+// without flushing. Unless a line is cut off, that looks like a program without samples, and so gives only a warning.
 func (s *supervisor) stop() int {
-	isOpen := slices.ContainsFunc(s.holders(), func(h holder) bool { return h.direct })
+	holders := s.holders()
 	code := s.terminate()
-	if isOpen && s.samplesSize() == 0 {
-		s.warnOnce("%s is empty, although the program had it open until the end", MetricsFile)
+	for _, h := range holders {
+		if h.direct && h.unproven && h.size == s.samplesSize() && !slices.Contains(s.losers, h.name) {
+			s.warnOnce("%s had %s open, and wrote nothing at its end; if it had samples in a buffer, they are lost", h.name, MetricsFile)
+		}
 	}
 	return code
 }

@@ -30,7 +30,7 @@ func tellsExits(t *testing.T) bool {
 // Each program produces $n samples, prints "up", and hangs. A program that is not lossy must deliver all samples.
 func TestEachSampleOfADrawnProgramIsCountedOrReportedAsLost(t *testing.T) {
 	const (
-		imports = "import multiprocessing, os, pathlib, sys, threading, time\nn = int(sys.argv[1]); m = \"outputs/metrics.csv\"\n"
+		imports = "import io, multiprocessing, os, pathlib, sys, threading, time\nn = int(sys.argv[1]); m = \"outputs/metrics.csv\"\n"
 		write   = "for i in range(n): f.write(\"a,1\\n\")\n"
 		plain   = imports + "f = open(m, \"a\")\n" + write
 		large   = imports + "f = open(m, \"a\", buffering=8192)\n" + write // a buffer that the program asks for stays
@@ -48,6 +48,12 @@ func TestEachSampleOfADrawnProgramIsCountedOrReportedAsLost(t *testing.T) {
 		stuck   = " | while read l; do sleep 600; echo $l" + toFile + "; done"
 		printed = " & until [ -d printed ]; do sleep 0.2; done; "
 		later   = printed + "sleep 2; echo up; wait"
+		opens   = `perl -MIO::Handle -e 'open F, ">>outputs/metrics.csv"; `
+		talks   = `PERL5OPT= perl -e 'print "a,1\n" for 1..shift; open S, ">/dev/null"; ` + // as a server writes to its sockets
+			`for (1..6000) { syswrite S, "x"; select undef, undef, undef, 0.1; $_ == 60 and warn "up" }' $n`
+
+		quietHang = `os.write(2, b"up"); time.sleep(600)`
+		prints    = imports + "f = sys.stdout\n" + write + quietHang
 	)
 	python := func(text string) string { return "python3 -c '" + text + "' $n" }
 	for i, program := range []struct {
@@ -91,6 +97,17 @@ func TestEachSampleOfADrawnProgramIsCountedOrReportedAsLost(t *testing.T) {
 		{script: produce + ` | while read l; do [ $((i += 1)) -gt 1 ] || sleep 4; echo $l` + toFile + "; done"}, // it is behind its input
 		{script: produce + stuck, grace: "1s", lossy: true},
 		{script: produce + stuck, action: Kill, lossy: true},
+		{script: strings.Replace(python(prints), "-c", "-I -c", 1) + toFile}, // it ignores the variables
+		{script: strings.Replace(python(prints), "-c", "-BEc", 1) + " | tee -a outputs/metrics.csv >/dev/null", action: Kill, lossy: true},
+		{script: python(imports+"f = io.TextIOWrapper(sys.stdout.buffer)\n"+write+quietHang) + toFile},
+		{script: python(imports+`f = open("/dev/stdout", "w")`+"\n"+write+quietHang) + " | cat" + toFile, action: Kill},
+		{script: python(imports+`f = io.TextIOWrapper(open(m, "ab"))`+"\n"+write+hang) + " & wait", lossy: true, few: true},
+		{script: talks + " | awk '{print}'" + toFile, lossy: true, few: true},
+		{script: talks + " | tee -a outputs/metrics.csv >/dev/null", lossy: true, few: true},
+		{script: opens + `print F "name,value\n"; F->flush; print F "a,1\n" for 1..shift; warn "up"; sleep 600' $n`, lossy: true, few: true},
+		{script: opens + `for (1..shift) { print F "a,1\n"; $_ % 41 or F->flush }; warn "up"; sleep 600' $n`, lossy: true, few: true},
+		{script: opens + `for (1..shift) { print F "a,1\nb,1\nc,1\n"; F->flush }; warn "up"; sleep 600' $n`},
+		{script: opens + `print F "a,1\n" for 1..shift; sleep 4; kill HUP => $$' $n; echo up; sleep 600`, lossy: true, few: true, killsOwn: true},
 	} {
 		t.Run(fmt.Sprint(i), func(t *testing.T) {
 			t.Parallel()
@@ -155,7 +172,10 @@ func TestBufferOfAResultFileIsFlushedOrNamed(t *testing.T) {
 		"server":     {script: server, files: "12"},
 		"background": {script: server + " & wait", warning: "had lat.csv open"},
 		"pipeline":   {script: `PERL5OPT= perl -e 'print "1\n"; warn "up\n"; sleep 600' | tee log`, warning: "ended perl"},
-		"empty":      {script: `PERL5OPT= exec perl -e '$SIG{TERM} = sub {exit}; warn "up"; sleep 600' >>outputs/metrics.csv`, warning: "empty"},
+		"handler": {
+			script:  `echo b,1 >>outputs/metrics.csv; PERL5OPT= exec perl -e '$SIG{TERM} = sub {exit}; warn "up"; sleep 600' >>outputs/metrics.csv`,
+			warning: "wrote nothing at its end",
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

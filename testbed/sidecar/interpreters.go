@@ -3,6 +3,7 @@ package sidecar
 import (
 	_ "embed" // for pythonHook
 	"os"
+	"regexp"
 	"slices"
 	"strings"
 )
@@ -36,10 +37,13 @@ func (v volumes) environment() []string {
 // isPython reports whether the process is a Python interpreter.
 func (p process) isPython() bool { return strings.HasPrefix(p.executable(), "python") }
 
+// ignoresVariables matches a command line of Python with the option -E or -I.
+var ignoresVariables = regexp.MustCompile(`^[^\x00]*(\x00-[WX]\x00[^\x00]*|\x00-[^cm\x00][^\x00]*)*\x00-[^WXcm\x00]*[EI]`)
+
 // printsAtOnce reports whether the process is an interpreter that does not buffer its standard output.
 func (p process) printsAtOnce() bool {
 	if p.isPython() {
-		return p.variable("PYTHONUNBUFFERED") != ""
+		return p.variable("PYTHONUNBUFFERED") != "" && !ignoresVariables.MatchString(p.commandLine())
 	}
 	return strings.HasPrefix(p.executable(), "perl") && strings.Contains(p.variable("PERL5OPT"), perlAutoflush)
 }

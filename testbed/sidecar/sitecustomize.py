@@ -9,16 +9,24 @@ def _unbuffer_samples(samples):
     import builtins
 
     original = io.open
+    try:
+        output = os.fstat(1)
+    except OSError:
+        output = None
 
     def open(file, mode="r", buffering=-1, *args, **kwargs):
         f = original(file, mode, buffering, *args, **kwargs)
         wants_buffer = buffering > 1 or "b" in mode and "+" in mode
-        if wants_buffer or not f.writable() or not os.path.samestat(os.fstat(f.fileno()), samples):
+        if wants_buffer or not f.writable():
             return f
-        os.set_blocking(f.fileno(), False)  # has no effect on a regular file, and tells the supervisor that there is no buffer
-        if "b" in mode:
-            return f.detach() if buffering else f
-        f.reconfigure(line_buffering=True)
+        opened = os.fstat(f.fileno())
+        is_samples = os.path.samestat(opened, samples)
+        if "b" in mode:  # the program may still put a buffer in front of this file
+            return f.detach() if is_samples and buffering else f
+        if is_samples:
+            os.set_blocking(f.fileno(), False)  # has no effect on a regular file, and tells the supervisor that there is no buffer
+        if is_samples or output and os.path.samestat(opened, output):
+            f.reconfigure(line_buffering=True)
         return f
 
     class Open:  # like the built-in, and unlike a function, an instance does not become a method of a class that stores it

@@ -27,6 +27,7 @@ type holder struct {
 	name     string
 	direct   bool                   // it has MetricsFile open, and may have a buffer for it
 	unproven bool                   // it may have samples in a buffer, for that file or for a pipeline
+	wrapped  bool                   // it is Python, and may have put a buffer of its own in front of an output that becomes samples
 	piped    bool                   // it may have a buffer for a pipeline that is not known to write samples
 	files    map[string]os.FileInfo // the other result files that it has open
 	graceful bool                   // it handles SIGTERM, and so may flush before its end
@@ -38,8 +39,11 @@ type writer struct {
 	holder
 	exit          exitHandle
 	neverFlushes  bool  // it is a worker of Python, which ends with _exit(2)
+	interruptible bool  // it handles only SIGINT, as Python does, which flushes and then dies of that signal
 	last          *flow // at the previous look
 	blocks, lines int   // how often its pipeline has got only full buffers between two looks, and how often something else
+	unanswered    int   // how often it has written between two looks, while the next command has read nothing
+	hasFed        bool  // the next command has read something since the first look
 }
 
 // flow counts the bytes that a process has written, that the next command of its pipeline has read, and that the log has.
@@ -117,17 +121,19 @@ func (s *supervisor) holdersIn(v survey) (all []holder) {
 		buffered := slices.DeleteFunc(v.descriptors(p), p.writesAtOnce)
 		h.direct = len(buffered) > 0
 		h.unproven = h.direct && !s.flushesSamples(p, buffered)
-		h.piped = len(pipeline) > 0 && !p.printsAtOnce()
-		feedsSamples := h.piped && slices.ContainsFunc(pipeline, v.mayWriteSamples)
-		if feedsSamples {
-			h.piped = false
-			h.unproven = !s.flushesPipeline(p, pipeline[0]) || h.unproven
+		feedsSamples := slices.ContainsFunc(pipeline, v.mayWriteSamples)
+		h.piped = len(pipeline) > 0 && !feedsSamples && !p.printsAtOnce()
+		output := slices.DeleteFunc(v.descriptors(p), func(f openFile) bool { return f.fd != "1" })
+		if feedsSamples && !s.flushesPipeline(p, pipeline[0]) || len(output) > 0 && !s.flushesSamples(p, output) {
+			h.unproven = h.unproven || !p.printsAtOnce()
+			h.wrapped = p.isPython()
 		}
 		if !p.hasMemory() { // its exit has spoiled what was read, so noteEndedWriters judges it by the previous look
 			continue
 		}
 		if h.direct || feedsSamples {
-			s.writer(p).holder = h
+			w := s.writer(p)
+			w.holder, w.interruptible = h, w.interruptible || p.catches(unix.SIGINT) && !h.graceful
 			writing = append(writing, p)
 		}
 		all = append(all, h)
@@ -151,11 +157,45 @@ func (s *supervisor) flushesSamples(p process, descriptors []openFile) bool {
 	if !s.flushes.Load() {
 		s.growth()
 	}
+	size, rounds := s.sampleRounds()
+	if rounds == 0 { // a program may flush only its header
+		return false
+	}
 	isUnused := func(f openFile) bool { return p.descriptorField(f.fd, "pos", 10) == 0 }
-	if !slices.ContainsFunc(descriptors, isUnused) && !p.writesOnlyBuffers() {
+	if slices.ContainsFunc(descriptors, isUnused) {
+		return s.flushes.Load() && s.proven[p.commandLine()]
+	}
+	// If the process has written the whole file, its system calls bound the number of its flushes.
+	calls, elsewhere := p.ioCount("syscw"), p.ioCount("wchar")-size
+	if elsewhere >= 0 && 2*calls < rounds {
+		return false
+	}
+	if !p.writesOnlyBuffers() {
 		s.proven[p.commandLine()] = true
 	}
-	return s.flushes.Load() && s.proven[p.commandLine()]
+	flushesEachRound := elsewhere >= 0 && 2*(calls-elsewhere) >= rounds
+	return (s.flushes.Load() || flushesEachRound) && s.proven[p.commandLine()]
+}
+
+// sampleRounds returns the size of MetricsFile, and estimates from its end how many samples its most frequent metric has.
+// A program that flushes each round of its metrics needs that many writes.
+func (v volumes) sampleRounds() (size, rounds int64) {
+	f, err := os.Open(v.outputPath(MetricsFile))
+	if err != nil {
+		return 0, 0
+	}
+	defer f.Close()
+	size = v.samplesSize()
+	tail := make([]byte, min(size, smallestBuffer))
+	n, _ := f.ReadAt(tail, size-int64(len(tail))) // fewer bytes give fewer rounds
+	counts := map[string]int64{}
+	for line := range strings.Lines(string(tail[:n])) {
+		if name, _, _ := strings.Cut(line, ","); !strings.HasPrefix(line, "name,value") {
+			counts[name]++
+			rounds = max(rounds, counts[name])
+		}
+	}
+	return size, rounds * size / max(1, int64(n))
 }
 
 // flushesPipeline reports whether a process writes line by line to the next command of its pipeline. No counter has the
@@ -174,7 +214,9 @@ func (s *supervisor) flushesPipeline(p, next process) bool {
 		s.proven[key] = true
 	}
 	mayHaveOnlyLogged := p.target("fd/2") != p.target("fd/1") && now.written <= now.logged
-	hasDelivered := next.ioCount("wchar") > 0 || !mayHaveOnlyLogged
+	passesOnAtOnce := next.isOneOf(unbuffered) || next.isOneOf(shells)
+	writesElsewhere := w.unanswered > 1 && !w.hasFed
+	hasDelivered := next.ioCount("wchar") > 0 || !mayHaveOnlyLogged && !passesOnAtOnce && !writesElsewhere
 	return s.proven[key] || hasDelivered && !p.writesOnlyBuffers()
 }
 
@@ -189,7 +231,10 @@ func (w *writer) count(now flow) {
 		w.blocks++
 	case written > 0 && read > 0:
 		w.lines++
+	case written > 0:
+		w.unanswered++
 	}
+	w.hasFed = w.hasFed || read > 0
 }
 
 // writer returns the entry of a process in s.writers, and creates a missing entry.
@@ -217,7 +262,8 @@ func (s *supervisor) noteEndedWriters() {
 		if !known && p.alive() {
 			continue
 		}
-		if known && diedOfSignal(exitCode(status)) {
+		hasCrashed := status.Signaled() && (status.Signal() != unix.SIGINT || !w.interruptible)
+		if known && (hasCrashed || diedOfSignal(exitCode(status))) {
 			s.noteLoss(w.holder)
 		} else if w.neverFlushes {
 			w.graceful = true // it may have closed the file itself
