@@ -1,13 +1,16 @@
 package plugin
 
 import (
+	"bytes"
 	"crypto/sha256"
 	"fmt"
 	"io"
 	"io/fs"
+	"maps"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
@@ -94,13 +97,22 @@ func watchWorkingDirectory(d *results.Directory, experimentFile string) (func() 
 	return changes, nil
 }
 
-// stampWorkingDirectory returns a digest of each file that may belong to a program. It leaves out hidden files, documents,
-// results, the experiment file and the output of this command. It reads only so much, because each run repeats that.
+// stampWorkingDirectory returns a digest of each file that may belong to a program. It leaves out results, the experiment
+// file, the output of this command, and the hidden files and documents that no source names. It reads only so much,
+// because each run repeats that.
 func stampWorkingDirectory(experimentFile string) hostview.Digests {
 	digests, budget := hostview.Digests{}, int64(32<<20)
 	experiment, _ := os.Stat(experimentFile) // SameFile is false for nil
 	stdout, _ := os.Stdout.Stat()
 	stderr, _ := os.Stderr.Stat()
+	add := func(name string, size int64) {
+		byContent := size <= budget
+		if digests[name] = stamp(name, byContent); byContent {
+			budget -= size
+		}
+	}
+	var sources [][]byte
+	optional := map[string]int64{} // the sizes of the hidden files and documents
 	_ = filepath.WalkDir(".", func(name string, entry fs.DirEntry, err error) error {
 		if err != nil || name == "." {
 			return nil // a pod cannot read the directory either
@@ -110,17 +122,28 @@ func stampWorkingDirectory(experimentFile string) hostview.Digests {
 			return fs.SkipDir
 		}
 		info, err := entry.Info()
-		if err != nil || skipped || !info.Mode().IsRegular() || isDocument(name) || len(digests) == project.MaxFiles {
+		if err != nil || !info.Mode().IsRegular() || len(digests) == project.MaxFiles {
 			return nil
 		}
-		if !os.SameFile(info, experiment) && !os.SameFile(info, stdout) && !os.SameFile(info, stderr) {
-			byContent := info.Size() <= budget
-			if digests[name] = stamp(name, byContent); byContent {
-				budget -= info.Size()
+		switch {
+		case os.SameFile(info, experiment) || os.SameFile(info, stdout) || os.SameFile(info, stderr):
+		case skipped || isDocument(".", name):
+			optional[name] = info.Size()
+		default:
+			if info.Size() <= min(maxSource, budget) && !project.IsLibrary(name) {
+				if text, err := os.ReadFile(name); err == nil && isText(text) {
+					sources = append(sources, text)
+				}
 			}
+			add(name, info.Size())
 		}
 		return nil
 	})
+	for _, name := range slices.Sorted(maps.Keys(optional)) {
+		if slices.ContainsFunc(sources, func(text []byte) bool { return bytes.Contains(text, []byte(filepath.Base(name))) }) {
+			add(name, optional[name])
+		}
+	}
 	return digests
 }
 

@@ -111,7 +111,7 @@ func prepare(cmd *cobra.Command, open opener, file string, f *runFlags, use func
 		defer taken.close()
 		p.snapshot = taken
 		taken.trusted = taken.trusted || f.allowHost
-		if err := taken.take(checked, &f.images.set); err != nil {
+		if err := taken.take(cmd.Context(), checked, &f.images.set); err != nil {
 			return err
 		}
 		for _, warning := range taken.warnings {

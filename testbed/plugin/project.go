@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"bytes"
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -47,6 +48,8 @@ type snapshot struct {
 	earlier  results.Project // what those runs have recorded about the project
 	outdated []string        // the files that have changed since those runs, and that no pod reads
 	warnings []string        // for the user; the report does not need them
+	// omissions says what an archive lacks of its author's project, or is "".
+	omissions string
 
 	copyDir string          // the temporary directory with the unpacked snapshot
 	index   project.Index   // the files in the snapshot
@@ -104,7 +107,7 @@ func (s *snapshot) pack(w io.Writer) error {
 // take gives the snapshot to the experiment. A results directory with runs keeps the snapshot of those runs.
 // In that case, take fails if the project, or a recorded file outside the project, has changed since then.
 // It compares the project with the stored snapshot in the background, while it unpacks the snapshot.
-func (s *snapshot) take(checked manifest.Checked, images *image.Set) (err error) {
+func (s *snapshot) take(ctx context.Context, checked manifest.Checked, images *image.Set) (err error) {
 	if err := s.cautionAboutOmissions(); err != nil {
 		return err
 	}
@@ -130,7 +133,7 @@ func (s *snapshot) take(checked manifest.Checked, images *image.Set) (err error)
 	}
 	s.cautionAboutFiles()
 	if s.resumes {
-		err = cmp.Or(s.checkUnchanged(changed), s.checkOutsideUnchanged())
+		err = cmp.Or(s.checkUnchanged(ctx, changed, checked.Words), s.checkOutsideUnchanged())
 	}
 	if err == nil && s.unpacked != "" {
 		err = s.cautionAboutEdits()
@@ -300,8 +303,12 @@ func (s *snapshot) has(name string) bool {
 }
 
 // checkUnchanged refuses to resume if files of the project have changed since the earlier runs, and a pod may read them.
-func (s *snapshot) checkUnchanged(changed []string) (err error) {
-	if s.outdated, err = s.unread(changed); err != nil {
+// words are those of the experiment's commands.
+func (s *snapshot) checkUnchanged(ctx context.Context, changed, words []string) (err error) {
+	if changed, err = s.withoutWithdrawn(ctx, changed); err != nil {
+		return err
+	}
+	if s.outdated, err = s.unread(changed, words); err != nil {
 		return err
 	}
 	changed = slices.DeleteFunc(changed, func(name string) bool { return slices.Contains(s.outdated, name) })
@@ -314,6 +321,20 @@ func (s *snapshot) checkUnchanged(changed []string) (err error) {
 				", and the runs go on with the first snapshot")
 	}
 	return nil
+}
+
+// withoutWithdrawn drops the paths that the author has deleted, and that git ignores. Like those in ignoreFile, they stay
+// in the snapshot, and the archive leaves them out.
+func (s *snapshot) withoutWithdrawn(ctx context.Context, changed []string) ([]string, error) {
+	if s.source == nil {
+		return changed, nil
+	}
+	deleted := slices.DeleteFunc(slices.Clone(changed), func(name string) bool {
+		_, err := os.Lstat(filepath.Join(s.source.Dir, name))
+		return !errors.Is(err, fs.ErrNotExist)
+	})
+	ignored, err := project.GitIgnored(ctx, s.source.Dir, deleted)
+	return slices.DeleteFunc(changed, func(name string) bool { return ignored[name] }), err
 }
 
 // changedFiles names the files that differ between the stored snapshot and the project.
@@ -364,9 +385,12 @@ func (s *snapshot) cautionAboutOmissions() error {
 	const advice = "ask the author to pack it again with --publish PATH"
 	if len(author.Needed) > 0 {
 		s.directory.OtherPrograms = true
-		s.caution("the archive lacks %s, which the experiment needs; %s", abbreviate(author.Needed), advice)
+		s.omissions = fmt.Sprintf("the archive lacks %s, which the experiment needs; %s", abbreviate(author.Needed), advice)
+		s.caution("%s", s.omissions)
 	} else if author.LeftOut > 0 {
-		s.warn("the archive lacks %d hidden or ignored paths of its author's project; if a program misses a file, %s", author.LeftOut, advice)
+		s.omissions = fmt.Sprintf("the archive lacks %d hidden or ignored paths of its author's project; if a program misses a file, %s",
+			author.LeftOut, advice)
+		s.warn("%s", s.omissions)
 	}
 	return err
 }

@@ -26,7 +26,7 @@ import (
 // The pods and the results directory have the whole project. The archive has only what its author would publish.
 
 // versionControl has the names of the directories of version control systems.
-var versionControl = []string{".git", ".hg", ".svn", ".bzr", ".jj", ".pijul", ".sl", "_darcs", "CVS"}
+var versionControl = []string{".git", ".hg", ".svn", ".bzr", ".jj", ".pijul", ".sl", "_darcs", "CVS", "RCS", "SCCS", "_FOSSIL_"}
 
 // contents says what an archive has of the project, and why it has not been written.
 type contents struct {
@@ -55,6 +55,7 @@ type publisher struct {
 	logins    []string          // those that the sources do not have anyway
 	leftOut   map[string]string // the reason for each path whose directory is not left out
 	omitted   fingerprints      // of the files of the snapshot that are left out
+	quotes    quotes            // from those files
 	spool     *os.File          // the edited snapshot, whose size must be known before it is packed
 	contents
 }
@@ -63,7 +64,7 @@ var errUndecided = errors.New("likely secrets")
 
 // write packs the archive, and returns its path. If it finds likely secrets, it returns "", and p.Undecided names them.
 func (p *publisher) write(ctx context.Context, reports []string) (string, error) {
-	p.leftOut = map[string]string{}
+	p.leftOut, p.quotes = map[string]string{}, quotes{}
 	if p.snapshot != nil {
 		reports = append(reports, manifest.ProjectFile, results.ProjectInfoFile)
 	}
@@ -188,7 +189,7 @@ func (p *publisher) excludes(name string) bool {
 		}
 		return true
 	}
-	if p.snapshot != nil && slices.Contains(p.snapshot.outdated, name) {
+	if p.snapshot != nil && slices.Contains(p.snapshot.outdated, name) && !p.isApproved(name) {
 		p.leftOut[name] = "changed since the runs"
 		return true
 	}
@@ -206,7 +207,7 @@ func (p *publisher) excludesByName(name string, ignored map[string]bool) bool {
 			hidden = above
 		}
 		switch {
-		case slices.Contains(versionControl, element):
+		case slices.Contains(versionControl, element) || p.isBareRepository(above):
 			reason = "version control"
 		case leadsToApproved || p.isApproved(name):
 		case ignored[above]:
@@ -222,6 +223,11 @@ func (p *publisher) excludesByName(name string, ignored map[string]bool) bool {
 		}
 	}
 	return false
+}
+
+// isBareRepository reports whether a directory of the project has the layout of gitrepository-layout(5).
+func (p *publisher) isBareRepository(dir string) bool {
+	return p.snapshot != nil && p.snapshot.has(dir+"/HEAD") && p.snapshot.has(dir+"/objects") && p.snapshot.has(dir+"/refs")
 }
 
 // suspect notes something that the author must decide on, unless --publish has decided.
@@ -296,7 +302,12 @@ func (p *publisher) examineWithLogin(h *tar.Header, content io.Reader) (io.Reade
 	if _, output, found := strings.Cut(name, "/outputs/"); found {
 		search([]byte(strings.TrimPrefix(output, sidecar.WrittenDir)))
 	}
-	return p.examine(h, content, search)
+	content, err = p.examine(h, content, search)
+	return &searchingReader{content: content, search: func(part []byte, _ bool) {
+		for file := range p.quotes.in(part) {
+			p.suspect("Text/"+file, "text of this omitted file is in "+name)
+		}
+	}}, err
 }
 
 // editSnapshot returns the snapshot without the files that the archive leaves out.
@@ -308,7 +319,7 @@ func (p *publisher) editSnapshot(h *tar.Header, snapshot io.Reader) (io.Reader, 
 	p.spool = f
 	err = project.Rewrite(f, snapshot, p.experiment.Project.MaxSize, func(h *tar.Header, content io.Reader) (io.Reader, error) {
 		if !p.replay && p.excludes(h.Name) {
-			return nil, p.omitted.add(h, content)
+			return nil, p.noteOmitted(h, content)
 		}
 		if h.Typeflag != tar.TypeDir {
 			p.Packed = append(p.Packed, h.Name)

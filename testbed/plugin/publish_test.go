@@ -75,7 +75,7 @@ func TestArchiveOfADrawnProjectHasNoPrivateByte(t *testing.T) {
 				case 2:
 					name = "." + name
 				case 3:
-					name = []string{".hg/", ".svn/", "CVS/", "_darcs/"}[random.IntN(4)] + name
+					name = []string{".hg/", ".svn/", "CVS/", "RCS/"}[random.IntN(4)] + name
 				case 4:
 					files[ignoreFile] += dir + name + "\n"
 				case 5:
@@ -86,6 +86,9 @@ func TestArchiveOfADrawnProjectHasNoPrivateByte(t *testing.T) {
 				}
 				files[dir+name] = "content of " + name
 			}
+			for _, name := range []string{"HEAD", "objects/ab/private-object", "refs/heads/private-branch"} {
+				files["vendor/mirror/"+name] = "private-history" // a bare repository
+			}
 			writeFiles(t, ".", files)
 			if seed%3 > 0 {
 				git(t, "init", "--quiet")
@@ -95,7 +98,11 @@ func TestArchiveOfADrawnProjectHasNoPrivateByte(t *testing.T) {
 			}
 			c.written = map[string]string{"trace.csv": "public-trace", ".private-state": ""}
 			publishAsAlice(t, c, "")
-			writeFiles(t, ".", map[string]string{ignoreFile: files[ignoreFile] + strings.Join(later, "\n")})
+			exclusions := ignoreFile
+			if seed%2 == 1 {
+				exclusions = ".gitignore"
+			}
+			writeFiles(t, ".", map[string]string{exclusions: files[exclusions] + strings.Join(later, "\n")})
 			for _, name := range later[:len(later)/2] {
 				must(t, os.Remove(name))
 			}
@@ -136,6 +143,28 @@ func TestOutputsAndHiddenDirectoriesPublishNothingPrivate(t *testing.T) {
 		}
 		if _, packed = publishAsAlice(t, c, "--publish outputs/.hid"); !strings.Contains(packed, "private-hidden") {
 			t.Error("--publish has not added the output")
+		}
+	})
+}
+
+func TestOutputThatQuotesAnOmittedFileWithholdsTheArchive(t *testing.T) {
+	inDirectory(t, func(t *testing.T) {
+		c := projectCluster(t, "command: [python3, node.py]")
+		const notes, value = "the first participant is Carol\n", "correct-horse-battery"
+		writeFiles(t, ".", map[string]string{
+			".gitignore": "*.txt", "notes.txt": notes, "other.txt": "the first participant is Dave",
+			".env": "HOST=server-0.example.org\nexport DB_PASS='" + value + "'\n", ".hosts": "HOST=server-1.example.org\nPORT=1",
+		})
+		c.outputs = map[string]string{"all.tar": "\x00\x00\x00" + notes + "\x00", "log": "using " + value + " at server-1.example.org"}
+		s, _ := publishAsAlice(t, c, "")
+		undecided := regexp.MustCompile(`\S+ \(`).FindAllString(strings.Join(s.Contents.Undecided, " "), -1)
+		slices.Sort(undecided)
+		if s.Archive != "" || !slices.Equal(slices.Compact(undecided), []string{"Text/.env (", "Text/notes.txt ("}) {
+			t.Fatalf("got %+v", s.Contents)
+		}
+		s, packed := publishAsAlice(t, c, "--publish Text/.env --publish Text/notes.txt")
+		if !strings.Contains(packed, value) || strings.Contains(packed, "server-0") {
+			t.Errorf("got %+v", s.Contents)
 		}
 	})
 }
@@ -248,16 +277,30 @@ func TestReplayNamesTheNeededFileThatItsArchiveLacks(t *testing.T) {
 func TestSweepGainsAValueAndRunsAfterAnEditOfThePaper(t *testing.T) {
 	inDirectory(t, func(t *testing.T) {
 		c := projectCluster(t, "command: [python3, node.py]")
-		writeFiles(t, ".", map[string]string{"paper/main.tex": "first-draft", "input.txt": "1", "node.py": `open("input.txt")`})
+		writeFiles(t, ".", map[string]string{"paper/main.tex": "first-draft", "input.txt": "1",
+			"paper/main.synctex.gz": "1", "draw_all.py": "first-draft", "algo_a.py": "1", "node.py": `open("input.txt"); load(f"algo_{x}")`})
 		publishAsAlice(t, c, "--set pods=3")
-		writeFiles(t, ".", map[string]string{"paper/main.tex": "second", "plot.py": ""})
+		writeFiles(t, ".", map[string]string{"paper/main.tex": "second", "paper/main.synctex.gz": "2", "draw_all.py": "", "plot.py": ""})
 		s, packed := publishAsAlice(t, c, "--set pods=2,3 --runs 2")
 		if s.Resumed != 1 || s.Runs != 4 || strings.Contains(packed, "first-draft") {
 			t.Errorf("got %+v", s)
 		}
+		if _, packed = publishAsAlice(t, c, "--set pods=2,3 --runs 2 --publish draw_all.py"); !strings.Contains(packed, "first-draft") {
+			t.Error("--publish has not added the script of the first snapshot")
+		}
 		mustHave(t, "test-results/runs/002-001/manifests.json", `"parallelism": 3`)
 		mustExit(t.Context(), t, c, 0, "run test-results/test.tar.gz")
-		writeFiles(t, ".", map[string]string{"input.txt": "2"})
-		mustExit(t.Context(), t, c, 1, "run test.yaml --set pods=2,3 --runs 3", "has changed since the runs in test-results: input.txt")
+		writeFiles(t, ".", map[string]string{"input.txt": "2", "algo_a.py": "2"})
+		mustExit(t.Context(), t, c, 1, "run test.yaml --set pods=2,3 --runs 3", "since the runs in test-results: algo_a.py, input.txt")
 	})
+}
+
+func TestEditOfAFileThatAProgramOfTheHostNamesIsNoticed(t *testing.T) {
+	t.Chdir(t.TempDir())
+	writeFiles(t, ".", map[string]string{
+		"node.py": `open("input.txt"); open(".settings")`, "input.txt": "", ".settings": "", ".notes": "", "paper.tex": "", "paper.out": "",
+	})
+	if got, want := stampWorkingDirectory("test.yaml").Files(), []string{".settings", "input.txt", "node.py"}; !slices.Equal(got, want) {
+		t.Errorf("got %v, want %v", got, want)
+	}
 }

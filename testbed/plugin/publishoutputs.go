@@ -2,13 +2,17 @@ package plugin
 
 import (
 	"archive/tar"
+	"bufio"
+	"bytes"
 	"crypto/sha256"
 	"errors"
 	"io"
+	"iter"
 	"path"
 	"slices"
 	"strings"
 
+	"github.com/planetmesh/planetmesh/testbed/project"
 	"github.com/planetmesh/planetmesh/testbed/sidecar"
 )
 
@@ -69,6 +73,64 @@ func (f *fingerprints) hasBeginning(size int64, content io.Reader) (bool, error)
 	}
 	digest, err := digestOf(io.NewSectionReader(file, 0, size))
 	return slices.Contains(f.digests[size], digest), err
+}
+
+// quotes finds the texts of omitted files within other bytes, as in a log or a tar archive. The search covers all outputs,
+// so it looks only at every eighth position. Each text is therefore listed under the keys at its first eight positions.
+type quotes map[[quoteKey]byte][]quote
+
+type quote struct {
+	file   string
+	text   []byte
+	offset int // of the key in text
+}
+
+const (
+	quoteKey      = 8
+	shortestQuote = 2 * quoteKey
+	longestQuote  = 2048 // fits into the overlap of searchingReader
+)
+
+func (q quotes) add(file string, text []byte) {
+	if text = bytes.TrimSpace(text); len(text) < shortestQuote {
+		return
+	}
+	for offset := range quoteKey {
+		key := [quoteKey]byte(text[offset:])
+		q[key] = append(q[key], quote{file, text, offset})
+	}
+}
+
+// in yields the files that content quotes.
+func (q quotes) in(content []byte) iter.Seq[string] {
+	return func(yield func(string) bool) {
+		for at := 0; len(q) > 0 && at+quoteKey <= len(content); at += quoteKey {
+			for _, c := range q[[quoteKey]byte(content[at:])] {
+				if at >= c.offset && bytes.HasPrefix(content[at-c.offset:], c.text) && !yield(c.file) {
+					return
+				}
+			}
+		}
+	}
+}
+
+// noteOmitted remembers a file of the snapshot that is left out, with the beginning of its text and the secrets that it assigns.
+func (p *publisher) noteOmitted(h *tar.Header, content io.Reader) error {
+	r := bufio.NewReaderSize(content, longestQuote)
+	beginning, _ := r.Peek(longestQuote) // the digest reads the file again, and gets any error
+	if isText(beginning) && !project.IsLibrary(h.Name) {
+		beginning = bytes.Clone(beginning)
+		p.quotes.add(h.Name, beginning)
+		for line := range bytes.Lines(beginning) {
+			if at := bytes.IndexAny(line, "=:"); at > 0 {
+				name := bytes.Trim(bytes.TrimPrefix(line[:at], []byte("export ")), " \t\"'")
+				if value := bytes.Trim(line[at+1:], " \t\r\n\"',"); project.IsSecretVariable(string(name), string(value)) {
+					p.quotes.add(h.Name, value)
+				}
+			}
+		}
+	}
+	return p.omitted.add(h, r)
 }
 
 // isProgramsOutput reports whether a file of a pod is an output in a format of the program's own.

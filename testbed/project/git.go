@@ -27,9 +27,17 @@ func GitIgnored(ctx context.Context, dir string, names []string) (map[string]boo
 		}
 		return repositories[parent]
 	}
+	parents := map[string]bool{}
+	for _, name := range names {
+		parents[path.Dir(name)] = true
+	}
 	for _, name := range names {
 		top := repositoryOf(path.Dir(name))
-		byRepository[top] = append(byRepository[top], "./"+strings.TrimPrefix(name, top+"/"))
+		asked := "./" + strings.TrimPrefix(name, top+"/")
+		if parents[name] && !exists(filepath.Join(dir, name)) {
+			asked += "/" // git would take a deleted directory for a file, which a pattern such as notes/ does not match
+		}
+		byRepository[top] = append(byRepository[top], asked)
 	}
 	ignored := map[string]bool{}
 	for top, paths := range byRepository {

@@ -112,6 +112,14 @@ func TestTokensAreSecretsAndOrdinaryCodeIsNot(t *testing.T) {
 		{"redis.conf", "requirepass Xk29fjq8Lm2\n", true},
 		{"db.xml", "<password>Xk29fjq8Lm2</password>", true},
 		{"n.ipynb", `["api_key = \"` + random + `\"\n"]`, true},
+		{"app.toml", `api_key = "abcd1234efgh"`, true},
+		{"app.ini", "secret: abcd1234efgh\n", true},
+		{"app.py", `TOKEN = "abcd1234efgh"`, true},
+		{"app.yaml", "db: {password: hunter2, user: x}", true},
+		{"run.yaml", `command: ["./node", "--password", "hunter2"]`, true},
+		{"run.yaml", "args:\n  - --token\n  - abcd1234efgh\n", true},
+		{"ring.log", "token=peer-12 token: 123456789 token=node7 token = token2abc\n", false},
+		{"args.py", `add("--password", default=None); add("--token", "-t"); token = base64url(x); secret = sha256sum.x`, false},
 		{"redis.conf", "# requirepass foobared\nrequirepass $PASS\n", false},
 		{"run.sh", "DB_PASS=$1 USE_AUTH=false N_PASS=1000 curl -H \"Authorization: Bearer $TOKEN\" <password>${p}</password>", false},
 		{"password.py", "first_pass = solve2(x)\nsecond_pass=result1\nauth = None\ntoken = tokens[0]\npass\n", false},
@@ -177,8 +185,14 @@ func FuzzUnpack(f *testing.F) {
 }
 
 func TestVariablesForAuthenticationAreSecretsAndSwitchesAreNot(t *testing.T) {
-	if !IsSecretVariable("REDISCLI_AUTH", "Xk29fjq8Lm2") || IsSecretVariable("USE_AUTH", "false") {
-		t.Error("want a secret in REDISCLI_AUTH, and none in USE_AUTH")
+	for variable, want := range map[string]bool{
+		"REDISCLI_AUTH=Xk29fjq8Lm2": true, "OPENAI_KEY=abcd1234efgh": true, "SECRET_KEY_BASE=0123abcd0123": true, "apiToken=abcdefgh": true,
+		"GITHUB_TOKEN_RO=abcd1234": true, "SLACK_WEBHOOK=https://chat.example/T0/Xk29fjq8Lm2": true,
+		"USE_AUTH=false": false, "SORT_KEY=timestamp": false, "TOKEN_RATE=1000mbit": false, "MAX_TOKENS=4096": false, "MONKEY=abcd1234": false,
+	} {
+		if name, value, _ := strings.Cut(variable, "="); IsSecretVariable(name, value) != want {
+			t.Errorf("%s: want %t", variable, want)
+		}
 	}
 }
 
@@ -188,6 +202,15 @@ func TestGlobalPatternsOfGitCountOutsideARepository(t *testing.T) {
 	t.Setenv("XDG_CONFIG_HOME", config)
 	must(t, errors.Join(os.Mkdir(config+"/git", 0o755), os.WriteFile(config+"/git/ignore", []byte("*.priv\n"), 0o644)))
 	if got, err := GitIgnored(t.Context(), t.TempDir(), []string{"x.priv", "x.py"}); err != nil || len(got) != 1 || !got["x.priv"] {
+		t.Errorf("got %v, %v", got, err)
+	}
+}
+
+func TestDeletedDirectoryIsIgnoredOnlyByAPatternForItself(t *testing.T) {
+	dir := t.TempDir()
+	must(t, os.WriteFile(dir+"/.gitignore", []byte("notes/\ndata/*.csv\n"), 0o644))
+	got, err := GitIgnored(t.Context(), dir, []string{"notes", "notes/a", "data", "data/a.csv", "data/a.py"})
+	if err != nil || len(got) != 3 || !got["notes"] || !got["notes/a"] || !got["data/a.csv"] {
 		t.Errorf("got %v, %v", got, err)
 	}
 }

@@ -75,12 +75,24 @@ var passwordPatterns = map[string]*regexp.Regexp{
 	"masterauth":    redisPassword,
 }
 
+// A value after one of these words counts if it looks random, and has this length.
+var randomAfter = map[string]int{"password": 6, "passwd": 6, "token": 8, "secret": 8, "api_key": 8, "api-key": 8, "apikey": 8}
+
 var (
 	redisPassword  = regexp.MustCompile(`^\w+[ \t]+["']?` + literal)
 	secretVariable = regexp.MustCompile(
 		`(?i)(^|_)(pass|passwd|passphrase|pwd|auth|token|secret|credentials?|(api|access|private|secret)_?key)$|password$`)
 	// The value in an assignment to a name in capitals, as in a shell script, a Dockerfile or a constant.
 	assignedValue = regexp.MustCompile(`^["']?[ \t]*[:=][ \t]*["']?(` + literal + `)(["'\s]|$)`)
+	// Any word of the name counts if the value looks random.
+	secretInName = regexp.MustCompile(`(?i)(^|_)(pass|passwd|password|auth|token|secret|credentials?|key|webhook)(_|$)`)
+	camelCase    = regexp.MustCompile(`([a-z])([A-Z])`)
+	// The value after the name of a key, and after that of a flag, also in a list of YAML or JSON.
+	keyValue  = regexp.MustCompile(`^["']?[ \t]*[:=][ \t]*["']?([\w+/=!#@-]+)(["'\s,}\]]|$)`)
+	flagValue = regexp.MustCompile(`^["']?(?:[, \t]+|\s+- +)["']?(\w[\w+/=!#@-]*)(["'\s,}\]]|$)`)
+	// A run of letters and digits, and a number with its unit.
+	alphanumeric = regexp.MustCompile(`[a-zA-Z0-9]+`)
+	quantity     = regexp.MustCompile(`^[0-9]+[a-zA-Z]{0,5}$`)
 	// Values that are settings, as for USE_AUTH.
 	setting = regexp.MustCompile(`(?i)^(true|false|none|null|basic|(en|dis)abled?|required|optional)$`)
 )
@@ -110,7 +122,29 @@ func hasPassword(text []byte) bool {
 			}
 		}
 	}
+	return hasRandomValue(text)
+}
+
+// hasRandomValue reports whether a text in lower case gives a random value to a key or a flag of randomAfter.
+func hasRandomValue(text []byte) bool {
+	for word, length := range randomAfter {
+		for begin, pattern := range map[string]*regexp.Regexp{word: keyValue, "--" + word: flagValue} {
+			for rest := range occurrences(text, begin) {
+				match := pattern.FindSubmatch(rest[len(begin):])
+				if match != nil && looksRandom(string(match[1]), length) && !bytes.Contains(match[1], []byte(word)) {
+					return true
+				}
+			}
+		}
+	}
 	return false
+}
+
+// looksRandom reports whether a value has a run of at least length characters that mixes letters and digits.
+func looksRandom(value string, length int) bool {
+	return slices.ContainsFunc(alphanumeric.FindAllString(value, -1), func(run string) bool {
+		return len(run) >= length && strings.ContainsAny(run, "0123456789") && !quantity.MatchString(run)
+	})
 }
 
 // hasSecretVariable reports whether a text sets a variable such as DB_PASS. Names in lower case do not count, because
@@ -130,7 +164,9 @@ func hasSecretVariable(text []byte) bool {
 // IsSecretVariable reports whether an environment variable is likely to hold a secret.
 func IsSecretVariable(name, value string) bool {
 	isLiteral := len(value) >= 4 && !strings.HasPrefix(value, "$(") && !strings.HasPrefix(value, "/") && !setting.MatchString(value)
-	return isLiteral && secretVariable.MatchString(name) || LooksSecret("", []byte(name+"="+value))
+	words := camelCase.ReplaceAllString(name, "${1}_$2")
+	hasName := secretVariable.MatchString(words) || secretInName.MatchString(words) && looksRandom(value, 8)
+	return isLiteral && hasName || LooksSecret("", []byte(name+"="+value))
 }
 
 // shortestToken is the least length of a token.
