@@ -101,6 +101,7 @@ func run(ctx context.Context, out io.Writer) (err error) {
 	}
 	check(new(score), "access", l.access)
 	check(new(score), "project", l.project)
+	check(new(score), "sweep", l.sweep)
 	for _, s := range sabotages() {
 		check(&sabotaged, s.name, func(ctx context.Context, _ string) error { return l.sabotage(ctx, s) })
 	}
