@@ -790,7 +790,9 @@ suites:
       fi
       export KUBE_FAULTS=${KUBE_FAULTS-$root/bin/injected-faults.md}
       go test -tags e2ekube -count=1 -p 1 -v -timeout 360m "${tests[@]}" \
-        ./kubeinit/internal/e2etest ./kubeinit/internal/node/isolation ./kubeinit/internal/config/podnet ./kubeinit/internal/operations/steps
+        ./kubeinit/internal/e2etest ./kubeinit/internal/node/isolation ./kubeinit/internal/config/podnet ./kubeinit/internal/operations/steps |
+        tee bin/e2e-kube.log
+      sed -n /^exposure:/p bin/e2e-kube.log
 
   - {name: "e2e-kube,PART=install", tier: heavy, shard: 3, about: kubeinit/...}
   - {name: "e2e-kube,PART=options", tier: heavy, shard: 3, about: kubeinit/...}

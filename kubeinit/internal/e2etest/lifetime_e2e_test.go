@@ -43,10 +43,12 @@ func TestNetworkStaysClosedThroughTheLifeOfACluster(t *testing.T) {
 	c.deployWeb(2)
 	c.runStages(s, []scenario{
 		{"Refusals", refusesPoliciesAndAnonymousClients},
+		{"DNS", dnsIsOnBothNodes},
 		{"OIDC", provider.admitsItsUsers},
 		{"ServingCertificate", servingCertificateServesAndAdmits},
 		{"OmittedPodRange", keepsAnOmittedPodRange},
 		{"Flush", servesAfterAFlush},
+		{"Reboot", servesAfterAReboot},
 		{"LongPause", returnsFromALongPause},
 		{"LostControlPlane", restoresALostControlPlane},
 		{"Upgrade", upgradeLeavesNoCopies},
@@ -106,6 +108,13 @@ func refusesPoliciesAndAnonymousClients(t *testing.T, c *cluster) {
 	}
 }
 
+func dnsIsOnBothNodes(_ *testing.T, c *cluster) {
+	c.await(nodeDeadline, "CoreDNS runs on both nodes", func() (string, bool) {
+		nodes := c.kubectl("-n", "kube-system", "get", "pods", "-l", "k8s-app=kube-dns", "-o", "jsonpath={.items[*].spec.nodeName}")
+		return nodes, nodes == "master01 node01" || nodes == "node01 master01"
+	})
+}
+
 func (c *cluster) awaitWeb() {
 	c.t.Helper()
 	c.awaitService(c.kubectl("get", "service", "web", "-o", "jsonpath={.spec.clusterIP}")+":8080", "master01", "node01")
@@ -118,25 +127,50 @@ func servesAfterAFlush(_ *testing.T, c *cluster) {
 	c.awaitWeb()
 }
 
-// Both hosts are off until the worker's client certificate has expired. The cluster returns without a run of kubeinit.
-func returnsFromALongPause(_ *testing.T, c *cluster) {
-	c.expireClientCertificate("node01")
+// A shutdown in order stops the filter's unit, which a power cut does not.
+func servesAfterAReboot(t *testing.T, c *cluster) {
 	for _, h := range c.world.Hosts() {
+		if err := h.Reboot(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+	}
+	c.awaitHealthy()
+}
+
+// awaitHealthy waits until the cluster has recovered from a boot.
+func (c *cluster) awaitHealthy() {
+	c.t.Helper()
+	c.await(nodeDeadline, "the worker's kubelet is admitted", func() (string, bool) {
+		_, err := c.kubectlOn("node01", "--kubeconfig", "/etc/kubernetes/kubelet.conf", "--request-timeout", "3s", "get", "node", "node01")
+		return fmt.Sprint(err), err == nil
+	})
+	c.await(nodeDeadline, "status finds no fault", func() (string, bool) {
+		code, out := c.kubeinit("status")
+		return out, code == 0
+	})
+	c.awaitWeb()
+}
+
+// expireControlPlane replaces the certificates of a control plane by certificates that last a second.
+const expireControlPlane = `kubectl -n kube-system get configmap kubeadm-config -o 'jsonpath={.data.ClusterConfiguration}' |
+	sed 's/^certificateValidityPeriod:.*/certificateValidityPeriod: 1s/' >/run/short.yaml
+kubeadm certs renew all --config /run/short.yaml
+if openssl x509 -checkend 2 -in /etc/kubernetes/pki/apiserver.crt; then exit 1; fi`
+
+// Both hosts are off until all certificates of one year have expired. The cluster returns without a run of kubeinit.
+func returnsFromALongPause(_ *testing.T, c *cluster) {
+	c.on("master01", expireControlPlane)
+	for _, h := range c.world.Hosts() {
+		c.expireClientCertificate(h.Name())
 		c.on(h.Name(), "sync")
+	}
+	for _, h := range c.world.Hosts() {
 		c.powerOff(h.Name())
 	}
 	for _, h := range c.world.Hosts() {
 		c.powerOn(h.Name())
 	}
-	c.await(nodeDeadline, "the worker's kubelet is admitted", func() (string, bool) {
-		_, err := c.kubectlOn("node01", "--kubeconfig", "/etc/kubernetes/kubelet.conf", "--request-timeout", "3s", "get", "node", "node01")
-		return fmt.Sprint(err), err == nil
-	})
-	c.awaitWeb()
-	c.await(nodeDeadline, "status finds no fault", func() (string, bool) {
-		code, out := c.kubeinit("status")
-		return out, code == 0
-	})
+	c.awaitHealthy()
 }
 
 // expireClientCertificate stops a kubelet, and moves the validity of its client certificate into the past.
@@ -197,18 +231,42 @@ func keepsAnOmittedPodRange(t *testing.T, c *cluster) {
 	}
 }
 
-// The mesh loses its only issuer, so the worker has to create a root CA before the new control plane can join.
+// The backup is the one that apply has left. The mesh loses its only issuer, so the worker has to create a root CA
+// before the new control plane can join.
 func restoresALostControlPlane(t *testing.T, c *cluster) {
-	c.mustKubeinit("backup", "--out", "planet.age")
+	c.createSecret()
+	_, rest, _ := strings.Cut(c.mustKubeinit("apply", "--yes"), "saved a backup for kubeinit restore: ")
+	backup, _, _ := strings.Cut(rest, "\n")
 	if err := c.world.Reinstall(t.Context(), "master01"); err != nil {
 		t.Fatal(err)
 	}
-	t.Log(c.mustKubeinit("restore", "--from", "planet.age", "--yes"))
+	t.Log(c.mustKubeinit("restore", "--from", backup, "--yes"))
+	c.assertSecret()
+	onlyTheControlPlaneIssues(t, c)
+	c.awaitWeb()
+}
+
+func (c *cluster) createSecret() {
+	c.t.Helper()
+	c.kubectl("create", "secret", "generic", "canary", "--from-literal", "word=canary")
+}
+
+// assertSecret checks that the API has the Secret of createSecret, and that etcd has it only in encrypted form.
+func (c *cluster) assertSecret() {
+	c.t.Helper()
+	if got := c.kubectl("get", "secret", "canary", "-o", "go-template={{.data.word | base64decode}}"); got != "canary" {
+		c.t.Errorf("the Secret has the word %q, want canary", got)
+	}
+	if stored := c.etcdctl("master01", "get", "--print-value-only", "/registry/secrets/default/canary"); !strings.HasPrefix(stored, "k8s:enc:") {
+		c.t.Errorf("etcd has the Secret as %.40q, want it encrypted", stored)
+	}
+}
+
+func onlyTheControlPlaneIssues(t *testing.T, c *cluster) {
 	if got, _, _ := strings.Cut(c.on("node01", "meshd issuer list"), ";"); got != "master01" { // a hint follows
 		t.Errorf("the issuers are %s, want master01", got)
 	}
 	c.on("node01", "test ! -e /var/lib/meshd/authority.key; test ! -e /var/lib/meshd/issuer.key")
-	c.awaitWeb()
 }
 
 // The kubelet has started with a key of its own, and has then got another one.

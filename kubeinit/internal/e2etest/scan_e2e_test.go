@@ -5,6 +5,7 @@ package e2etest
 import (
 	"context"
 	"errors"
+	"fmt"
 	"maps"
 	"net/netip"
 	"slices"
@@ -152,5 +153,5 @@ func (c *cluster) assertNothingExposed(s *exposureScan) {
 	for target, stage := range s.answered {
 		c.t.Errorf("%v answers a neighbour, first in the stage %s", target, stage)
 	}
-	c.t.Logf("exposure: scans %d, unexpected answers %d", s.scans, len(s.answered))
+	fmt.Printf("exposure: scans %d, unexpected answers %d\n", s.scans, len(s.answered)) // make e2e-kube repeats this line
 }
