@@ -28,6 +28,7 @@ type event struct {
 	prompt    string   // empty means workstation
 	commands  []string // lines of the guide
 	check     string   // a script that must succeed within the deadline
+	morning   string   // if set, all machines are then switched off and on, and this script must succeed without a command
 	exposed   []uint16 // the ports that answer outside the mesh afterwards; nil means the API
 	noCluster bool     // nothing is left to probe
 }
@@ -43,6 +44,7 @@ healthy() {
 	[ $code = 0 ] && [ $(grep -c ' ready ' status) = $1 ] && [ $(grep -c ' voter ' status) = $2 ] &&
 		! grep -qE 'mesh-issuer|mesh-addresses|port-exposed' status
 }
+renewed() { on $cp1 openssl x509 -checkend 8640000 -in /etc/kubernetes/pki/apiserver.crt; }
 nodeport() { on $cp1 curl -fsSm3 http://10.77.0.3:30080/; }
 serves() { on $worker2 'curl -fsSm3 http://10.77.0.3:8081/ && curl -ksSm3 -o /dev/null https://10.96.0.1/'; }
 `
@@ -62,6 +64,12 @@ if kubeinit apply --yes; then exit 1; fi
 sed -i /worker3/d cluster.yaml
 kubeinit status 2>&1 | grep '^error: worker3 .*mesh-unlisted'`
 
+// shortenCertificates leaves the certificates of the founder 20 days.
+const shortenCertificates = `kube -n kube-system get configmap kubeadm-config -o 'jsonpath={.data.ClusterConfiguration}' |
+	sed 's/^certificateValidityPeriod:.*/certificateValidityPeriod: 480h/' |
+	on $cp1 'cat >/run/short.yaml && kubeadm certs renew all --config /run/short.yaml'
+if renewed; then exit 1; fi`
+
 const blockRepository = `nft 'add table ip offline; add chain ip offline out { type filter hook output priority 0; }'
 nft add rule ip offline out tcp dport 443 reject with tcp reset
 `
@@ -80,6 +88,10 @@ const (
 var firstYear = []event{
 	{title: "the new cluster runs a pod with a NodePort", prepare: startWeb, check: "nodeport && grep 'worker2, site: site2' cluster.yaml"},
 	{title: "a firewall reload flushes the ruleset", prepare: "on $worker2 nft -f /etc/nftables.conf", check: "serves && nodeport"},
+	{
+		title: "the certificates near their end, and the cluster is off at night", prepare: shortenCertificates, check: "serves",
+		morning: "renewed && healthy 3 1 && serves && nodeport",
+	},
 	{
 		title: "the inventory closes the API, and opens NodePorts", prepare: "sed -i 's/^  expose: .*/  expose: [nodePorts]/' cluster.yaml",
 		commands: []string{applyLine}, check: "healthy 3 1", exposed: []uint16{nodePort, proxyHealthPort},
@@ -110,7 +122,7 @@ var firstYear = []event{
 	{
 		title: "one control plane grows to three, in three sites", add: []string{"cp2", "cp3"},
 		prepare:  `sed -i '/worker3/d; /^sites:/a\  - {name: site3, mesh: node}' cluster.yaml`,
-		commands: []string{checkLine, applyLine}, check: "healthy 5 3",
+		commands: []string{checkLine, applyLine}, check: "healthy 5 3", morning: "healthy 5 3 && serves",
 	},
 	{
 		title: "the founder dies, and status fails", powerOff: []string{"master01"},
@@ -126,6 +138,7 @@ var firstYear = []event{
 	{
 		title: "the cluster is operated with two sites", prepare: "sed -i /site3/d cluster.yaml",
 		commands: []string{applyLine, kubeconfigLine}, check: "healthy 4 2 && grep -q quorum-two-sites status && kubectl get nodes",
+		morning: "healthy 4 2 && serves",
 	},
 	{
 		title:   "another workstation makes a backup",
@@ -145,7 +158,7 @@ var firstYear = []event{
 		check:    "serves && kube get configmap older && ! kube get configmap newer",
 	},
 	{title: "the worker returns", powerOn: "node03", check: "on $cp1 meshd ping -c 1 worker1"},
-	{title: "the worker catches up", commands: []string{applyLine}, check: "healthy 3 1"},
+	{title: "the worker catches up", commands: []string{applyLine}, check: "healthy 3 1", morning: "healthy 3 1 && serves"},
 	{
 		title: "all hosts get new addresses", renumber: true, prepare: followAddresses,
 		commands: []string{applyLine, kubeconfigLine}, check: "healthy 3 1 && serves && kubectl get nodes",
@@ -233,18 +246,31 @@ func (e event) run(ctx context.Context, r *reader, world *machines, sh shell, gu
 	if err := r.follow(ctx, steps, sh, nil); err != nil {
 		return err
 	}
-	if err := e.await(ctx, r, sh); err != nil {
+	if err := r.await(ctx, sh, e.check, checkTime); err != nil {
 		return err
+	}
+	if e.morning != "" {
+		if err := world.switchOffAndOn(ctx); err != nil {
+			return err
+		}
+		if err := r.await(ctx, sh, e.morning, morningTime); err != nil {
+			return fmt.Errorf("after a night: %w", err)
+		}
 	}
 	return e.probe(ctx, world)
 }
 
-// await repeats the check until it succeeds.
-func (e event) await(ctx context.Context, r *reader, sh shell) error {
-	for end := time.Now().Add(2 * testwait.Deadline); ; { // Kubernetes needs about a minute to notice a dead node
-		printed, err := r.run(ctx, step{prompt: "workstation", command: e.check}, sh)
+const (
+	checkTime   = 2 * testwait.Deadline // Kubernetes needs about a minute to notice a dead node
+	morningTime = 2 * checkTime         // a renewal restarts the components one after another
+)
+
+// await repeats a check until it succeeds.
+func (r *reader) await(ctx context.Context, sh shell, check string, limit time.Duration) error {
+	for end := time.Now().Add(limit); ; {
+		printed, err := r.run(ctx, step{prompt: "workstation", command: check}, sh)
 		if err == nil || time.Now().After(end) || sleep.For(ctx, 3*time.Second) != nil {
-			fmt.Fprintf(r.out, "\n# check: %s\n%s", e.check, printed)
+			fmt.Fprintf(r.out, "\n# check: %s\n%s", check, printed)
 			return err
 		}
 	}

@@ -4,8 +4,10 @@ package main
 
 import (
 	"context"
+	"errors"
 	"net/netip"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"github.com/planetmesh/planetmesh/lab/kubelab"
@@ -42,6 +44,19 @@ func (m *machines) reinstall(ctx context.Context, name string) error {
 	snapshot, err := m.Host(name).Snapshot(ctx)
 	m.before[name] = snapshot
 	return err
+}
+
+// switchOffAndOn cuts the power of all running machines, and boots them when all are off.
+func (m *machines) switchOffAndOn(ctx context.Context) error {
+	running := slices.DeleteFunc(slices.Clone(m.Hosts()), func(h *kubelab.Host) bool { return !h.On() })
+	var errs []error
+	for _, h := range running {
+		errs = append(errs, h.PowerOff(ctx))
+	}
+	for _, h := range running {
+		errs = append(errs, h.PowerOn(ctx))
+	}
+	return errors.Join(errs...)
 }
 
 // delayLagos sets the one-way delay to the site of worker2.
