@@ -44,7 +44,7 @@ func (b *Builder) timers(h *inventory.Host) {
 	index := slices.Index(b.controlPlanes(), h)
 	isWorker := index < 0
 	if isWorker {
-		timer(certs.Unit, "Renew the serving certificate of the kubelet", "", hourly, renew)
+		timer(certs.Unit, "Renew the serving certificate of the kubelet", "", "OnBootSec=1min\n"+hourly, renew)
 		return
 	}
 	// Each control plane has its own minute of the hour and its own delay after a boot, so that no two restart together.
