@@ -65,15 +65,18 @@ func (s *packageSource) fillInput(ctx context.Context, r *preflight.Report, in *
 	in.RPM = s.rpm
 	in.NoNFT = map[string]bool{}
 	in.NoPlugins = map[string]bool{}
-	var keysErr, filesErr error
+	in.NotJoined = map[string]bool{}
+	var keysErr, filesErr, policiesErr error
+	in.QueuesConnections, policiesErr = steps.FindPolicyServices(ctx, s.inv, s.hosts)
 	in.ContainerdFiles, filesErr = steps.FindContainerdFiles(ctx, s.inv, s.hosts)
 	in.RepositoryKeys, keysErr = s.repositoryKeys(ctx, r, in)
-	errs := []error{keysErr, filesErr}
+	errs := []error{keysErr, filesErr, policiesErr}
 	for _, h := range s.inv.Nodes() {
 		hr := r.Host(h.Name)
 		if hr == nil || hr.Facts == nil {
 			continue
 		}
+		in.NotJoined[h.Name] = !hr.Facts.Member
 		in.ResolvConf[h.Name] = hr.Facts.ResolvConf()
 		in.AcceptRA[h.Name] = hr.Facts.AcceptRA()
 		if m := hr.Facts.Mesh; m != nil {

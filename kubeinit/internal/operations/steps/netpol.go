@@ -4,11 +4,15 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"maps"
+	"path"
+	"slices"
 	"strings"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/config/podnet"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/action"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
@@ -44,27 +48,109 @@ func engineImage(c *inventory.Cluster) string {
 	return image
 }
 
-// networkPolicy adds the steps that install or remove the engine. While nothing enforces NetworkPolicies, the API refuses
-// them, so the refusal comes before the engine goes, and goes after the engine has come. after is the ID of the step that they wait for.
+// preparePolicies adds the steps of phase.Prepare for a node of a cluster that enforces NetworkPolicies. A new node gets
+// podnet.PolicyService before its first pod. A node that may have pods gets it only when the engine runs.
+func (b *Builder) preparePolicies(h *inventory.Host) {
+	if !b.in.Inventory.Cluster.NetworkPolicy {
+		return
+	}
+	b.steps.Add(phase.Prepare, h.Name, "nft_queue", checkNFQueue())
+	if b.in.NotJoined[h.Name] {
+		b.ownedTable(phase.Prepare, h, podnet.PolicyService, podnet.PolicyFiles())
+	}
+}
+
+// networkPolicy adds the steps that start or end the enforcement of NetworkPolicies. after is the ID of the step that they
+// wait for.
+//
+// Enforcement starts with the engine, goes on with podnet.PolicyService, which cuts the pods off without the engine, and ends
+// with the removal of the API's refusal. It is undone in the opposite order.
 func (b *Builder) networkPolicy(after string) {
 	c := &b.in.Inventory.Cluster
 	first := b.controlPlanes()[0].Name
-	add := func(name string, a phase.Action) { after = b.steps.Add(phase.Policy, first, name, a, after) }
-	noEngine := &noObjects{b.api, "NetworkPolicy engine", engine, []string{"daemonset", "serviceaccount", "clusterrolebinding", "clusterrole"}}
-	switch {
-	case c.NetworkPolicy:
-		for _, h := range b.in.Inventory.Nodes() {
-			b.steps.Add(phase.Prepare, h.Name, "nft_queue", checkNFQueue())
-		}
-		add(engine, &engineDaemonSet{objects{api: b.api, name: "NetworkPolicy engine", text: engineObjects(engineImage(c))}})
-	case c.CNI.Mode == inventory.CNIRoutes:
-		add(refusal, &objects{api: b.api, name: refusalTitle, text: []byte(refusalObjects)})
-		add(engine, noEngine)
-		return
-	default: // Enforcement is up to the other pod network.
-		add(engine, noEngine)
+	add := func(name string, a phase.Action, needs ...string) {
+		after = b.steps.Add(phase.Policy, first, name, a, append(needs, after)...)
 	}
-	add(refusal, &noObjects{b.api, refusalTitle, refusal, []string{"validatingadmissionpolicy", "validatingadmissionpolicybinding"}})
+	noRefusal := &noObjects{b.api, refusalTitle, refusal, []string{"validatingadmissionpolicy", "validatingadmissionpolicybinding"}}
+	if c.NetworkPolicy {
+		add(engine, &engineDaemonSet{objects{api: b.api, name: "NetworkPolicy engine", text: engineObjects(engineImage(c))}})
+		add(refusal, noRefusal, b.startPolicyServices(after)...)
+		return
+	}
+	if c.CNI.Mode == inventory.CNIRoutes {
+		add(refusal, &objects{api: b.api, name: refusalTitle, text: []byte(refusalObjects)})
+	} else { // Enforcement is up to the other pod network.
+		add(refusal, noRefusal)
+	}
+	stopped := b.stopPolicyServices(after)
+	isSkipped := func(h *inventory.Host) bool { return b.in.Skipped[h.Name] }
+	if slices.ContainsFunc(b.in.Inventory.Nodes(), isSkipped) { // A skipped node may still need the engine.
+		return
+	}
+	kinds := []string{"daemonset", "serviceaccount", "clusterrolebinding", "clusterrole"}
+	add(engine, &noObjects{b.api, "NetworkPolicy engine", engine, kinds}, stopped...)
+	b.removePolicyRules(after)
+}
+
+// startPolicyServices adds the steps that start podnet.PolicyService on the nodes that have joined, and returns the IDs of
+// the last steps. engineRuns is the ID of the engine's step.
+func (b *Builder) startPolicyServices(engineRuns string) (started []string) {
+	if b.in.Skipped[b.controlPlanes()[0].Name] { // This run does not install the engine.
+		return nil
+	}
+	for _, h := range b.in.Inventory.Nodes() {
+		if !b.in.NotJoined[h.Name] {
+			started = append(started, b.ownedTable(phase.Policy, h, podnet.PolicyService, podnet.PolicyFiles(), engineRuns))
+		}
+	}
+	return started
+}
+
+// stopPolicyServices adds the steps that stop podnet.PolicyService, and returns their IDs.
+func (b *Builder) stopPolicyServices(after string) (stopped []string) {
+	unit := action.Unit{Name: podnet.PolicyService, Enabled: action.No, Active: action.No}
+	for _, h := range b.in.Inventory.Nodes() {
+		if b.in.QueuesConnections[h.Name] {
+			stopped = append(stopped, b.steps.Add(phase.Policy, h.Name, unitStep(unit.Name), unit, after))
+		}
+	}
+	return stopped
+}
+
+// removePolicyRules adds the steps that clean the nodes once the engine is removed. An engine that has crashed leaves a table
+// that drops packets. The unit file goes last, because it makes a later run repeat these steps.
+func (b *Builder) removePolicyRules(engineRemoved string) {
+	const table = "table inet " + engine
+	noTable := action.Command{
+		Name:   "no nftables " + table,
+		Unless: []string{"sh", "-c", "! nft list " + table},
+		Do:     [][]string{{"nft", "add " + table + "; delete " + table}},
+	}
+	for _, h := range b.in.Inventory.Nodes() {
+		if !b.in.QueuesConnections[h.Name] {
+			continue
+		}
+		last := b.steps.Add(phase.Policy, h.Name, "engine-table", noTable, engineRemoved)
+		for _, f := range podnet.PolicyFiles() {
+			last = b.steps.Add(phase.Policy, h.Name, path.Base(f.Path), action.Absent{Path: f.Path}, last)
+		}
+	}
+}
+
+// FindPolicyServices returns the connected nodes that have the unit file of podnet.PolicyService.
+func FindPolicyServices(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host) (map[string]bool, error) {
+	found := map[string]bool{}
+	for _, h := range inv.Nodes() {
+		if hosts[h.Name] == nil {
+			continue
+		}
+		_, err := hosts[h.Name].Stat(ctx, "/etc/systemd/system/"+podnet.PolicyService)
+		if err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return nil, err
+		}
+		found[h.Name] = err == nil
+	}
+	return found, nil
 }
 
 // The admission policy that refuses new NetworkPolicies. Existing ones can still be changed and deleted.
@@ -121,6 +207,10 @@ func engineObjects(image string) []byte {
 		return map[string]any{"name": name, "hostPath": map[string]any{"path": path, "type": "DirectoryOrCreate"}}
 	}
 	list := []string{"list", "watch"}
+	args := []string{
+		"/bin/netpol", "--hostname-override=$(NODE)", "--v=0", "--metrics-bind-address=127.0.0.1:9080",
+		fmt.Sprint("--nfqueue-id=", podnet.PolicyQueue), "--fail-open=false",
+	}
 	return kube.JSON(map[string]any{"apiVersion": "v1", "kind": "List", "items": []any{
 		named("ClusterRole", "rbac.authorization.k8s.io/v1", map[string]any{"rules": []any{
 			map[string]any{"apiGroups": []string{""}, "resources": []string{"pods", "namespaces"}, "verbs": list},
@@ -138,7 +228,7 @@ func engineObjects(image string) []byte {
 				"tolerations": []any{map[string]any{"operator": "Exists"}},
 				"containers": []any{map[string]any{
 					"name": engine, "image": image, "imagePullPolicy": "IfNotPresent",
-					"args":            []string{"/bin/netpol", "--hostname-override=$(NODE)", "--v=0", "--nfqueue-id=98", "--metrics-bind-address=127.0.0.1:9080"},
+					"args":            args,
 					"env":             []any{map[string]any{"name": "NODE", "valueFrom": map[string]any{"fieldRef": map[string]any{"fieldPath": "spec.nodeName"}}}},
 					"resources":       map[string]any{"requests": map[string]any{"cpu": "100m", "memory": "50Mi"}},
 					"securityContext": map[string]any{"privileged": true},
@@ -170,8 +260,7 @@ func (d *engineDaemonSet) Verify(ctx context.Context, h host.Host) error {
 	return nil
 }
 
-// noObjects removes objects that kubeinit installed. The nftables rules of the engine's pods stay, but accept all packets when
-// no engine runs.
+// noObjects removes objects that kubeinit installed.
 type noObjects struct {
 	api         *kube.Client
 	title, name string   // name is that of all the objects

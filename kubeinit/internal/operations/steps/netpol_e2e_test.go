@@ -82,18 +82,33 @@ done
 mkdir /www; echo hello >/www/index.html
 for name in router db other jail farother; do ip netns exec $name httpd -h /www -p 80; done
 ip netns exec db httpd -h /www -p 81
-try() {
+try() (
 	while read -r from to port; do
-		if ip netns exec $from timeout 5 wget -qO /dev/null http://$to:$port/; then passes=true; else passes=false; fi 2>/dev/null
-		echo "$1: $from $to $port $passes"
+		{
+			if ip netns exec $from timeout 8 wget -qO /dev/null http://$to:$port/; then passes=true; else passes=false; fi 2>/dev/null
+			echo "$1: $from $to $port $passes"
+		} &
 	done </flows
+	wait
+)
+start() {
+	KUBERNETES_SERVICE_HOST=192.0.2.1 KUBERNETES_SERVICE_PORT=6443 "$@" 2>/engine.log &
+	for _ in $(seq 300); do nft list ruleset | grep -q 10.128.16.5 && grep -q . /proc/net/netfilter/nfnetlink_queue && break; sleep 1; done
 }
 try before
-KUBERNETES_SERVICE_HOST=192.0.2.1 KUBERNETES_SERVICE_PORT=6443 "$@" 2>/engine.log &
-for _ in $(seq 300); do nft list ruleset | grep -q 10.128.16.5 && break; sleep 1; done
-try with
+setsid /etc/kubeinit/policies hold &
+/etc/kubeinit/policies await
+try booted
+timeout 8 wget -qO /dev/null http://10.128.16.2/ && echo "the node reaches its pod"
+start "$@"
+try running
+nft flush ruleset; /etc/kubeinit/podnet up
+try flushed
+kill $!; wait $! || true
+try stopped
+start "$@"
 kill -9 $!
-try after
+try killed
 tail -n 20 /engine.log
 `
 
@@ -165,7 +180,7 @@ func (l policyLab) nodeFiles() map[string]string {
 	}, "node01")
 	l.must(err)
 	out := make(map[string]string)
-	for _, f := range files {
+	for _, f := range append(files, podnet.PolicyFiles()...) {
 		out[f.Path] = string(f.Data)
 		if filepath.Ext(f.Path) != ".conflist" {
 			continue
@@ -214,7 +229,7 @@ func TestEngineEnforcesNetworkPoliciesOnOurPodNetwork(t *testing.T) {
 	for flow := range policyFlows {
 		files["/flows"] += flow + "\n"
 	}
-	args := []string{"-p", "ip", "-p", "nft", "-n", "tap0", "-m", "br_netfilter", "-m", "nft_queue", "-m", "nfnetlink_queue",
+	args := []string{"-p", "ip", "-p", "nft", "-p", "sleep", "-n", "tap0", "-m", "br_netfilter", "-m", "nft_queue", "-m", "nfnetlink_queue",
 		"-f", program + ":/bin/netpol",
 		"-p", l.assets.RootFile("usr/lib/cni/bridge"), "-p", l.assets.RootFile("usr/lib/cni/host-local")}
 	for name, text := range files {
@@ -225,8 +240,12 @@ func TestEngineEnforcesNetworkPoliciesOnOurPodNetwork(t *testing.T) {
 		append(args, "ln -s /bin /cni; ln -s /run-secrets /run/secrets; bash /node.sh "+strings.ReplaceAll(command, "$(NODE)", "node01"))...)
 	t.Log(out)
 	l.must(err)
+	if !strings.Contains(out, "the node reaches its pod") {
+		t.Error("the kubelet's probes would fail while the engine is down")
+	}
 	for flow, allowed := range policyFlows {
-		for when, passes := range map[string]bool{"before": true, "with": allowed, "after": true} {
+		stages := map[string]bool{"before": true, "booted": false, "running": allowed, "flushed": allowed, "stopped": false, "killed": false}
+		for when, passes := range stages {
 			if want := fmt.Sprintf("%s: %s %t\n", when, flow, passes); !strings.Contains(out, want) {
 				t.Errorf("want %q", want)
 			}

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io/fs"
 	"path"
+	"strings"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/mesh"
@@ -71,13 +72,23 @@ func (b *Builder) filter(h *inventory.Host) {
 	if len(files) == 0 || b.in.FormerPodNetwork[h.Name] { // otherNetwork warns of the second case
 		return
 	}
-	unit := action.Unit{Name: podnet.FilterService, Enabled: action.Yes, Active: action.Yes}
+	b.ownedTable(phase.Prepare, h, podnet.FilterService, files)
+}
+
+// ownedTable adds the steps that install and start a unit which holds an nftables table. It returns the last step's ID.
+func (b *Builder) ownedTable(p phase.Name, h *inventory.Host, service string, files []podnet.File, needs ...string) string {
+	unit := action.Unit{Name: service, Enabled: action.Yes, Active: action.Yes}
 	for _, f := range files {
-		file := action.File{Path: f.Path, Content: f.Data, Mode: f.Mode, Unit: unit.Name}
+		file := action.File{Path: f.Path, Content: f.Data, Mode: f.Mode, Unit: service}
 		unit.Files = append(unit.Files, file)
-		b.steps.Add(phase.Prepare, h.Name, path.Base(f.Path), file)
+		b.steps.Add(p, h.Name, path.Base(f.Path), file, needs...)
 	}
-	b.steps.Add(phase.Prepare, h.Name, "filter-service", unit)
+	return b.steps.Add(p, h.Name, unitStep(service), unit, needs...)
+}
+
+// unitStep returns the name of the step that starts or stops a unit: filter-service for kubeinit-filter.service.
+func unitStep(service string) string {
+	return strings.ReplaceAll(strings.TrimPrefix(service, "kubeinit-"), ".", "-")
 }
 
 // FindFormerPodNetwork returns the nodes that have kubeinit's pod network although the inventory names another CNI. That

@@ -37,6 +37,7 @@ func (b *Builder) prepare(h *inventory.Host) {
 	add("inotify", action.SysctlMinimum{Name: "inotify", Values: inotifyLimits})
 	b.packages(h)
 	b.filter(h)
+	b.preparePolicies(h)
 	b.containerd(h)
 	b.images(h)
 	b.agentImage(h)

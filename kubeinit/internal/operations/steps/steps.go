@@ -72,6 +72,10 @@ type Input struct {
 	// FormerPodNetwork are the nodes that still have kubeinit's pod network, although the inventory names another CNI.
 	// See FindFormerPodNetwork.
 	FormerPodNetwork map[string]bool
+	// NotJoined are the nodes that have not joined the cluster yet.
+	NotJoined map[string]bool
+	// QueuesConnections are the nodes that have podnet.PolicyService; see FindPolicyServices.
+	QueuesConnections map[string]bool
 	// Manifest is the content of the file of Cluster.CNI.
 	Manifest []byte
 	// Hosts are the connections to the hosts. A step uses them if it must query another host than its own.
