@@ -214,7 +214,7 @@ func upgradeLeavesNoCopies(t *testing.T, c *cluster) {
 		out, err := c.kubectlOn("master01", "-n", "kube-system", "get", "pod", "kube-apiserver-master01", "-o", state)
 		return fmt.Sprint(out, err), strings.HasSuffix(out, ".0 true")
 	})
-	t.Log(c.mustKubeinit("upgrade", "--yes"))
+	c.runAndBackUp("upgrade")
 	left := c.on("master01", "ls /etc/kubernetes/tmp /var/lib/kubeinit/etcd")
 	hasEtcdCopy := strings.Contains(left, "kubeadm-backup-etcd-") || strings.Contains(left, ".db")
 	if hasEtcdCopy || !strings.Contains(left, "kubeadm-backup-manifests-") {
@@ -235,15 +235,27 @@ func keepsAnOmittedPodRange(t *testing.T, c *cluster) {
 // before the new control plane can join.
 func restoresALostControlPlane(t *testing.T, c *cluster) {
 	c.createSecret()
-	_, rest, _ := strings.Cut(c.mustKubeinit("apply", "--yes"), "saved a backup for kubeinit restore: ")
-	backup, _, _ := strings.Cut(rest, "\n")
+	backup := c.runAndBackUp("apply")
 	if err := c.world.Reinstall(t.Context(), "master01"); err != nil {
 		t.Fatal(err)
 	}
-	t.Log(c.mustKubeinit("restore", "--from", backup, "--yes"))
+	c.runAndBackUp("restore", "--from", backup)
 	c.assertSecret()
 	onlyTheControlPlaneIssues(t, c)
 	c.awaitWeb()
+}
+
+// runAndBackUp runs a command that must leave a backup on the workstation, and returns that file. status must name the file.
+func (c *cluster) runAndBackUp(args ...string) string {
+	c.t.Helper()
+	out := c.mustKubeinit(append(args, "--yes")...)
+	c.t.Log(out)
+	_, rest, saved := strings.Cut(out, "saved a backup for kubeinit restore: ")
+	file, _, _ := strings.Cut(rest, "\n")
+	if _, status := c.kubeinit("status"); !saved || !strings.Contains(status, file) {
+		c.t.Errorf("%s has saved the backup %q, and status prints\n%s", args[0], file, status)
+	}
+	return file
 }
 
 func (c *cluster) createSecret() {

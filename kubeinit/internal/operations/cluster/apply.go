@@ -32,9 +32,7 @@ func (a *Apply) Run(ctx context.Context, c Console) error {
 		if err := a.converge(ctx, s, buildOptions{}); err != nil {
 			return err
 		}
-		if !s.consent.NoBackup {
-			s.saveCurrentBackup(ctx)
-		}
+		s.finishWithBackup(ctx)
 		return nil
 	})
 }

@@ -170,7 +170,7 @@ func (s *session) defaultRecipients(identity string) (to []age.Recipient, genera
 }
 
 // saveAutomaticBackup saves a backup in the user's state directory, and returns the path. It runs before a destructive
-// action and after an upgrade. The path is empty if no control plane holds data.
+// action. The path is empty if no control plane holds data.
 func (s *session) saveAutomaticBackup(ctx context.Context) (string, error) {
 	name := fmt.Sprintf("backups/%s-%s.age", s.inv.Cluster.Name, time.Now().UTC().Format(backup.TimeLayout))
 	file, err := userFile(s.console.Env, "XDG_STATE_HOME", ".local/state", name)
@@ -194,8 +194,8 @@ func generatedKeyWarning(file string) string {
 	return "generated the backup key " + file + "; keep a copy on another machine: no backup can be read without it"
 }
 
-// currentBackupFile returns the path of the backup that each apply leaves on the workstation. The name has a part of the
-// CA's hash, because a later cluster may get the same name.
+// currentBackupFile returns the path of the backup that each apply, upgrade and rebuild leaves on the workstation. The name
+// has a part of the CA's hash, because a later cluster may get the same name.
 func (s *session) currentBackupFile(ctx context.Context) (string, error) {
 	for _, h := range controlPlanes(s.inv, s.hosts) {
 		text, _ := h.ReadFile(ctx, ownership.CAFile) // another control plane may have the file
@@ -207,19 +207,28 @@ func (s *session) currentBackupFile(ctx context.Context) (string, error) {
 	return "", errors.New("no control plane has " + ownership.CAFile)
 }
 
-// saveCurrentBackup leaves a backup on the workstation, which outlives the control planes. A failure is only a warning,
-// because the cluster is complete, and status names the age of the last backup.
-func (s *session) saveCurrentBackup(ctx context.Context) {
+// saveCurrentBackup leaves a backup on the workstation, which outlives the control planes. status names its age.
+func (s *session) saveCurrentBackup(ctx context.Context) error {
 	file, err := s.currentBackupFile(ctx)
-	if err == nil {
-		err = os.MkdirAll(filepath.Dir(file), 0o700)
-	}
-	if err == nil {
-		_, err = s.saveBackup(ctx, backup.Destination{File: file}, "")
-	}
 	if err != nil {
-		s.warn(fmt.Sprintf("the cluster is complete, but this run has saved no backup; run kubeinit backup: %v", err))
-		return
+		return err
+	}
+	if err := os.MkdirAll(filepath.Dir(file), 0o700); err != nil {
+		return err
+	}
+	if _, err := s.saveBackup(ctx, backup.Destination{File: file}, ""); err != nil {
+		return err
 	}
 	s.warn("saved a backup for kubeinit restore: " + file)
+	return nil
+}
+
+// finishWithBackup ends a run that has converged the cluster. A failure is only a warning, because the cluster is complete.
+func (s *session) finishWithBackup(ctx context.Context) {
+	if s.consent.NoBackup {
+		return
+	}
+	if err := s.saveCurrentBackup(ctx); err != nil {
+		s.warn(fmt.Sprintf("the cluster is complete, but this run has saved no backup; run kubeinit backup: %v", err))
+	}
 }

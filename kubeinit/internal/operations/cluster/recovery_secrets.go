@@ -62,7 +62,7 @@ func (s *session) addRecoverySecret(name, secret string) error {
 		err = outfile.Replace(outfile.Resolve(file), text, 0o600, func(io.Reader) error { return nil })
 	}
 	if err == nil {
-		s.warn(file + " has the only copy of the mesh's next recovery secret; store it safely, and take a new backup")
+		s.warn(file + " has the only copy of the mesh's next recovery secret; store it safely")
 	}
 	return err
 }

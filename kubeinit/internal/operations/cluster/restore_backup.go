@@ -77,6 +77,7 @@ func (r *Restore) FromBackup(ctx context.Context, c Console, identity string) er
 		if err := apply.converge(ctx, s, buildOptions{}); err != nil {
 			return cli.Hint(err, "the data is restored; finish with kubeinit apply -f "+r.File)
 		}
+		s.finishWithBackup(ctx) // The rebuild may have used up the recovery secret of the restored backup.
 		return nil
 	})
 }

@@ -69,11 +69,11 @@ func (u *Upgrade) Run(ctx context.Context, c Console) error {
 // delete the copies of etcd's data. A failure is only a warning, because the cluster is upgraded.
 func (s *session) finishUpgrade(ctx context.Context, tag string, agreed bool) {
 	const retry = "run kubeinit upgrade --yes again"
-	file, err := s.saveAutomaticBackup(ctx)
-	if err != nil {
+	if err := s.saveCurrentBackup(ctx); err != nil {
 		s.warn(fmt.Sprintf("the upgrade is complete, but has no backup, so the copies of etcd's data stay; %s: %v", retry, err))
+		return
 	}
-	if file == "" || !agreed {
+	if !agreed {
 		return
 	}
 	for _, h := range controlPlanes(s.inv, s.hosts) {
