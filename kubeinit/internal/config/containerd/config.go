@@ -8,6 +8,7 @@ package containerd
 import (
 	"errors"
 	"fmt"
+	"reflect"
 	"regexp"
 	"strings"
 
@@ -34,6 +35,8 @@ type Config struct {
 	ExtraTOML string
 	// Existing is the host's present config.toml. Render keeps the keys in it that kubeinit does not set.
 	Existing []byte
+	// Record is the host's present RecordFile.
+	Record []byte
 }
 
 // schema2 and schema3 are the format strings of config.toml in each schema. Their arguments are the sandbox image, and
@@ -97,7 +100,7 @@ func Render(c Config) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	host, err := readExisting(c.Existing, extra)
+	host, err := readExisting(c.Existing, c.Record, extra)
 	if err != nil {
 		return nil, err
 	}
@@ -124,15 +127,14 @@ func Render(c Config) ([]byte, error) {
 	settings["version"] = int64(schema)
 	all, onlyOurs := host.keys, len(host.keys) == 0
 	overlay(all, settings)
-	record := recordOf(extra)
 	switch {
-	case host.says(all, record): // a new layout alone would restart containerd
+	case reflect.DeepEqual(host.all, all): // a new layout alone would restart containerd
 		return c.Existing, nil
 	case len(extra) == 0 && onlyOurs:
 		return []byte(header + text), nil
 	}
 	merged, err := toml.Marshal(all)
-	return append([]byte(header+record), merged...), err
+	return append([]byte(header), merged...), err
 }
 
 func (c Config) check() error {

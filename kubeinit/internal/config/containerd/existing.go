@@ -1,34 +1,34 @@
 package containerd
 
 import (
+	"bytes"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
-	"reflect"
 	"slices"
 	"strings"
 
 	"github.com/pelletier/go-toml/v2"
 )
 
-// recordPrefix begins a comment in config.toml that names a key of Config.ExtraTOML. Without these comments, a key that has
-// left the inventory would look like a key of the host, and would stay.
-const recordPrefix = "# from extraToml: "
+// RecordFile names the keys of config.toml that are from Config.ExtraTOML, one on each line. Without it, a key that has left
+// the inventory would look like a key of the host, and would stay. Comments in config.toml would not do: other tools drop
+// them, and each change of that file restarts containerd.
+const RecordFile = "/etc/containerd/kubeinit-keys"
 
 // keyPath is a key with the tables above it.
 type keyPath []string
 
 // existing is a host's present config.toml.
 type existing struct {
-	all    table  // every key
-	record string // the comments with recordPrefix
-	keys   table  // the keys that kubeinit has not set
-	schema int    // the schema that keys depend on; 0 if they suit any schema
+	all    table // every key
+	keys   table // the keys that kubeinit has not set
+	schema int   // the schema that keys depend on; 0 if they suit any schema
 }
 
 // readExisting separates the host's own keys in a config.toml from those that kubeinit sets now or has set before.
-func readExisting(text []byte, extra table) (existing, error) {
+func readExisting(text, record []byte, extra table) (existing, error) {
 	e := existing{all: table{}, keys: table{}}
 	if err := toml.Unmarshal(text, &e.all); err != nil {
 		where := File
@@ -40,11 +40,10 @@ func readExisting(text []byte, extra table) (existing, error) {
 	}
 	overlay(e.keys, e.all)
 	ours := slices.Concat(ownPaths(), paths(extra))
-	for line := range strings.Lines(string(text)) {
+	for line := range bytes.Lines(record) {
 		var path keyPath
-		if list, ok := strings.CutPrefix(line, recordPrefix); ok && json.Unmarshal([]byte(list), &path) == nil && len(path) > 0 {
+		if json.Unmarshal(line, &path) == nil && len(path) > 0 {
 			ours = append(ours, path)
-			e.record += line
 		}
 	}
 	for _, plugin := range []string{criTable, imagesTable} {
@@ -117,19 +116,15 @@ func (e *existing) hasRegistry() bool {
 	})
 }
 
-// says reports whether the file has these keys and this record already.
-func (e *existing) says(all table, record string) bool {
-	return e.record == record && reflect.DeepEqual(e.all, all)
-}
-
-// recordOf returns the comments that name the keys of extra.
-func recordOf(extra table) string {
-	var b strings.Builder
+// Record returns the content of RecordFile, which is empty if extraTOML has no keys. The caller must write it after config.toml.
+func Record(extraTOML string) ([]byte, error) {
+	extra, err := parseExtra(extraTOML)
+	var record []byte
 	for _, path := range paths(extra) {
 		list, _ := json.Marshal(path) // a list of strings has a JSON form
-		b.WriteString(recordPrefix + string(list) + "\n")
+		record = append(append(record, list...), '\n')
 	}
-	return b.String()
+	return record, err
 }
 
 // paths returns the sorted paths of the values in a table and in the tables below it.

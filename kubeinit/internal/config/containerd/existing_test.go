@@ -55,8 +55,24 @@ func TestKeyThatLeavesTheInventoryLeavesTheFile(t *testing.T) {
 	if again := mustRender(t, containerd1, extra, with); again != with || !strings.Contains(with, "level = 'info'") {
 		t.Errorf("first\n%sand then\n%s", with, again)
 	}
-	if got := mustRender(t, containerd1, "", with); strings.Contains(got, "debug") || !strings.Contains(got, "/disk2") {
-		t.Errorf("got\n%s", got)
+	record, err := Record(extra)
+	if err != nil {
+		t.Fatal(err)
+	}
+	text, err := Render(Config{Version: containerd1, Sandbox: pause, Existing: []byte(with), Record: record})
+	if got := string(text); err != nil || strings.Contains(got, "debug") || !strings.Contains(got, "/disk2") {
+		t.Errorf("got %v and\n%s", err, got)
+	}
+}
+
+// A new text would restart containerd on all nodes at once.
+func TestFileThatHasTheKeysOfTheInventoryStays(t *testing.T) {
+	const extra = "[debug]\nlevel = 'info'"
+	for _, comment := range []string{"", "# written by kubeinit; changes are overwritten\n"} {
+		file := comment + strings.TrimPrefix(mustRender(t, containerd1, "", ""), header) + extra
+		if got := mustRender(t, containerd1, extra, file); got != file {
+			t.Errorf("the file\n%s\nbecomes\n%s", file, got)
+		}
 	}
 }
 

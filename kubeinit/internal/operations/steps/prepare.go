@@ -84,6 +84,7 @@ func (b *Builder) containerd(h *inventory.Host) {
 			Sandbox:   kubeadm.PauseImage(b.cluster.Version, b.cluster.ImageRepository),
 			ExtraTOML: b.in.Inventory.Cluster.Containerd.ExtraTOML,
 			Existing:  existing.Content,
+			Record:    existing.Record,
 		})
 		if err != nil {
 			b.fail(fmt.Errorf("%s: %w", h.Name, err))
@@ -92,6 +93,7 @@ func (b *Builder) containerd(h *inventory.Host) {
 		file := action.File{Path: containerd.File, Content: text, Mode: existing.Mode, Unit: unit.Name}
 		b.steps.Add(phase.Prepare, h.Name, "containerd.toml", file)
 		unit.Files = []action.File{file}
+		b.recordExtraKeys(h)
 	}
 	if env := b.in.Inventory.ProxyEnv(h); env != nil {
 		file := action.File{Path: proxyDropIn, Content: []byte(generated + "[Service]\nEnvironment=" + strings.Join(env, " ") + "\n"), Unit: unit.Name}
@@ -108,10 +110,28 @@ func (b *Builder) containerd(h *inventory.Host) {
 	b.steps.Add(phase.Prepare, h.Name, "containerd", unit)
 }
 
-// FindContainerdFiles reads Input.ContainerdFiles from the connected nodes. The mode matters, because the file may have
-// the passwords of registries.
-func FindContainerdFiles(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host) (map[string]action.File, error) {
-	files := map[string]action.File{}
+// recordExtraKeys adds the step for containerd.RecordFile, which exists only while the inventory has extraToml.
+func (b *Builder) recordExtraKeys(h *inventory.Host) {
+	record, err := containerd.Record(b.in.Inventory.Cluster.Containerd.ExtraTOML)
+	b.fail(err)
+	const name = "containerd-keys"
+	if len(record) > 0 {
+		b.steps.Add(phase.Prepare, h.Name, name, action.File{Path: containerd.RecordFile, Content: record})
+	} else if len(b.in.ContainerdFiles[h.Name].Record) > 0 {
+		b.steps.Add(phase.Prepare, h.Name, name, action.Absent{Path: containerd.RecordFile})
+	}
+}
+
+// ContainerdFile is a node's present config.toml.
+type ContainerdFile struct {
+	Content []byte
+	Mode    fs.FileMode // must stay, because the file may have the passwords of registries
+	Record  []byte      // the content of containerd.RecordFile
+}
+
+// FindContainerdFiles reads Input.ContainerdFiles from the connected nodes.
+func FindContainerdFiles(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host) (map[string]ContainerdFile, error) {
+	files := map[string]ContainerdFile{}
 	for _, node := range inv.Nodes() {
 		h := hosts[node.Name]
 		if h == nil {
@@ -122,10 +142,14 @@ func FindContainerdFiles(ctx context.Context, inv *inventory.Inventory, hosts ma
 			continue
 		}
 		info, statErr := h.Stat(ctx, containerd.File)
-		if err := errors.Join(err, statErr); err != nil {
+		record, recordErr := h.ReadFile(ctx, containerd.RecordFile)
+		if errors.Is(recordErr, fs.ErrNotExist) {
+			recordErr = nil
+		}
+		if err := errors.Join(err, statErr, recordErr); err != nil {
 			return nil, err
 		}
-		files[node.Name] = action.File{Content: text, Mode: info.Mode.Perm() & 0o644} // a symbolic link has all bits
+		files[node.Name] = ContainerdFile{Content: text, Mode: info.Mode.Perm() & 0o644, Record: record} // a symbolic link has all bits
 	}
 	return files, nil
 }

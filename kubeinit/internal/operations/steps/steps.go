@@ -38,8 +38,8 @@ type Input struct {
 	Decisions plan.Decisions
 	// Containerd is the version on each node.
 	Containerd map[string]semver.Version
-	// ContainerdFiles has the content and the mode of config.toml on the nodes that have the file.
-	ContainerdFiles map[string]action.File
+	// ContainerdFiles has config.toml of the nodes that have the file.
+	ContainerdFiles map[string]ContainerdFile
 	// NoContainerd are the nodes that do not have containerd yet. For them, Containerd is the version that will be installed.
 	NoContainerd map[string]bool
 	// RPM are the nodes with dnf, and NoNFT those without the program nft.
