@@ -269,7 +269,8 @@ func (c *cluster) assertSecret() {
 	if got := c.kubectl("get", "secret", "canary", "-o", "go-template={{.data.word | base64decode}}"); got != "canary" {
 		c.t.Errorf("the Secret has the word %q, want canary", got)
 	}
-	if stored := c.etcdctl("master01", "get", "--print-value-only", "/registry/secrets/default/canary"); !strings.HasPrefix(stored, "k8s:enc:") {
+	stored := c.etcdctl("master01", "get", "--print-value-only", "/registry/secrets/default/canary")
+	if !strings.HasPrefix(stored, "k8s:enc:") {
 		c.t.Errorf("etcd has the Secret as %.40q, want it encrypted", stored)
 	}
 }

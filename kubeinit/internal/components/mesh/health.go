@@ -96,7 +96,7 @@ type Problem struct {
 	Error     bool   // otherwise the problem is a warning
 }
 
-// expiryNotice is the remaining lifetime at which the renewal of a certificate has failed for five days (docs/trust.md).
+// expiryNotice is the remaining lifetime at which a certificate is an error. meshd renews much earlier (docs/trust.md).
 const expiryNotice = 10 * 24 * time.Hour
 
 // Problems returns IssuerProblems, and the problems of each member.

@@ -10,7 +10,10 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/backup"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/etcd"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube/kubetest"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host/hosttest"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/check"
@@ -174,4 +177,25 @@ func TestCopiesOfEtcdStayIfTheUpgradeHasNoBackup(t *testing.T) {
 	}
 	s, _ := on.session(Consent{})
 	s.finishUpgrade(t.Context(), "v1.36.1", true) // the fake hosts cannot save a backup
+}
+
+// A restore refuses the backup from before the upgrade, so status must not go on naming that one.
+func TestStatusNamesTheBackupOfAnUpgrade(t *testing.T) {
+	on := newSite(t, "1.36")
+	s, out := on.session(Consent{})
+	ca := kubetest.NewCA(t).PEM()
+	for _, file := range append([]string{kube.AdminConf, kube.DecisionsFile, etcd.Database}, backup.PKI...) {
+		on.write(file, string(ca), "m1")
+	}
+	snapshot := kubetest.Snapshot(ca, "1.36.1", "minions/n1")
+	m1 := on.fakes["m1"]
+	m1.OnOutput("kubectl * get --raw /readyz", "ok")
+	m1.On("kubectl * snapshot save *", func(ctx context.Context, c hosttest.Call) hosttest.Result {
+		return hosttest.Result{Err: c.Host.WriteFile(ctx, c.Args[len(c.Args)-1], snapshot, 0o600)}
+	})
+	m1.OnOutput("dd *", string(snapshot))
+	s.finishUpgrade(t.Context(), "v1.36.1", false)
+	if s.currentBackup(t.Context()) == nil {
+		t.Errorf("status finds no backup after\n%s", out)
+	}
 }
