@@ -1,5 +1,5 @@
 // Vm has kubeinit install one control plane on Debian 13 in QEMU, with cgroup v2, AppArmor, systemd-resolved and the
-// distribution's containerd. It checks the cluster before and after a reboot, and then resets the host.
+// distribution's containerd. It checks the cluster and its NetworkPolicies before and after a reboot, and then resets the host.
 //
 // It needs root. This is make e2e-vm.
 package main
@@ -50,7 +50,8 @@ func run(ctx context.Context, out io.Writer) error {
 			return err
 		}
 		s := suite{Shell: kubeharness.Shell{World: world, Out: out, Bin: dir, User: kubeharness.Operator}, vm: vm}
-		err = harness.Steps(ctx, s.checkHost, s.install, s.checkCluster, s.reboot, s.checkHost, s.checkCluster, s.reset)
+		err = harness.Steps(ctx, s.checkHost, s.install, s.checkCluster, s.enforcePolicies, s.checkPolicies, s.failClosed,
+			s.reboot, s.checkHost, s.checkCluster, s.checkPolicies, s.refusePolicies, s.reset)
 		if err != nil && config.Collect != "" {
 			err = errors.Join(err, vm.Collect(ctx, config.Collect))
 		}

@@ -19,6 +19,8 @@ type suite struct {
 	vm *kubelab.FreshVM
 }
 
+const apply = "KUBEINIT_WAIT=30m kubeinit apply -f cluster.yaml --yes"
+
 // createWorkload starts a pod with a memory limit behind a Service. The pod does not ask for an AppArmor profile.
 const createWorkload = `kubectl run web --image ` + kubelab.WebImage + ` --port 8080 --override-type strategic ` +
 	`--overrides '{"spec": {"containers": [{"name": "web", "resources": {"limits": {"memory": "64Mi"}}}]}}' && kubectl expose pod web`
@@ -36,7 +38,7 @@ func (s suite) install(ctx context.Context) error {
 	if err := s.WriteFile("cluster.yaml", s.World.Assets().Inventory(inventory)); err != nil {
 		return err
 	}
-	if err := s.Show(ctx, "cat cluster.yaml", "KUBEINIT_WAIT=30m kubeinit apply -f cluster.yaml --yes"); err != nil {
+	if err := s.Show(ctx, "cat cluster.yaml", apply); err != nil {
 		return err
 	}
 	return s.expect(ctx, createWorkload, "service/web exposed")
