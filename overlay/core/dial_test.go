@@ -89,7 +89,7 @@ func TestDialSaysWhoIsMissing(t *testing.T) {
 			{"port closed", refused, []error{syscall.ECONNREFUSED}, nil, "refused"},
 			{"host silent", silent, []error{syscall.EHOSTUNREACH}, []string{"gw-one"}, "gateway gw-one of site one: it is up, and the host behind it does not answer"},
 			{"gateway gone", gone, []error{core.ErrNoPath, context.DeadlineExceeded}, []string{"gw-one"},
-				"gateway gw-one of site one: it has not answered for"},
+				"gateway gw-one of site one: it has been unreachable for"},
 			{"no such name", unknown, []error{core.ErrUnknownGateway}, nil, "three: no gateway or site of the mesh has this name"},
 			{"no such address", nowhere, []error{core.ErrUnknownGateway}, nil, "172.16.0.1: no gateway of the mesh announces this address"},
 		} {

@@ -114,7 +114,7 @@ func (p PeerStatus) Trouble(now time.Time) string {
 	case PeerUnreachable:
 		text := "it does not answer"
 		if !p.Since.IsZero() {
-			text = "it has not answered for " + formatDuration(now.Sub(p.Since))
+			text = "it has been unreachable for " + formatDuration(now.Sub(p.Since))
 		}
 		if p.Path.IsValid() {
 			text += "; its last endpoint was " + p.Path.String()
