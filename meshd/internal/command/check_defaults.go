@@ -79,5 +79,6 @@ func checkServerRules(p core.Policy, c *conf.Config) error {
 		return nil
 	}
 	return errors.New("every deny rule will apply to the clients of a server.conf, also within this site and before the host's NAT; " +
+		"a client with an iroute also meets the deny rules for other sites and for its networks; " +
 		"put allow rules for their subnet before those rules, and then restart meshd yourself")
 }
