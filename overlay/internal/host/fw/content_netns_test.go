@@ -105,6 +105,38 @@ func TestJoinCostsTheSameForAnyNumberOfRulesAndSites(t *testing.T) {
 	}
 }
 
+func TestTransactionOfAnotherProcessIsNeverTakenForOurs(t *testing.T) {
+	if !isolated(t) {
+		return
+	}
+	f, other := mustOpen(t, "pm0"), mustOpen(t, "pm1")
+	defer f.Close()
+	defer other.Close()
+	lastIsOwn := func() bool {
+		t.Helper()
+		id, err := kernel{}.rulesetGeneration()
+		if err != nil {
+			t.Fatal(err)
+		}
+		return f.hasCommitted(id)
+	}
+	const acl = "deny from any to any"
+	mustApply(t, f, withSites(t, acl, 30))
+	mustApply(t, f, withSites(t, acl, 30, 32))
+	if !lastIsOwn() {
+		t.Error("the transaction of a join counts as another process's")
+	}
+	mustApply(t, other, Desired{MTU: 1420})
+	if lastIsOwn() {
+		t.Error("the transaction of another gateway counts as ours")
+	}
+	f.snapshot.committed(f.table, nil) // as if the other transaction had come just before one of ours
+	mustApply(t, other, Desired{MTU: 1400})
+	if lastIsOwn() {
+		t.Error("no transaction is reported after two processes have taken turns")
+	}
+}
+
 func TestFlowFollowsTheMembersOfAGroupAndKeepsItsHits(t *testing.T) {
 	if !isolated(t) {
 		return

@@ -86,7 +86,7 @@ func (*Firewall) Admits(string, netip.Addr) bool { return false }
 func (*Firewall) TakeRejected() uint64 { return 0 }
 
 // Watch returns an error that matches errors.ErrUnsupported.
-func Watch(context.Context, func()) error { return unsupported() }
+func (*Firewall) Watch(context.Context, func(own bool)) error { return unsupported() }
 
 // Close has nothing to remove.
 func (*Firewall) Close() error { return nil }

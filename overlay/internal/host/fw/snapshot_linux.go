@@ -25,7 +25,8 @@ type kernelState struct {
 // transactions, and reads the ruleset again only after a transaction of another process. The zero value is no snapshot.
 type snapshot struct {
 	kernelState
-	id            uint32
+	read          uint32         // the generation ID at which the ruleset was read
+	id            uint32         // read, plus the transactions of this Firewall since then
 	killSwitchSet string         // identifies the KillSwitch that its table is known to have
 	cleared       hostnet.Labels // the labels that no conntrack entry has, because no table has set them since clearLabels
 }
@@ -52,7 +53,7 @@ func (f *Firewall) currentState() (kernelState, error) {
 	err := f.readGeneration(func(id uint32) (err error) {
 		s := &f.snapshot
 		if s.rules == nil || s.id != id {
-			*s = snapshot{id: id}
+			*s = snapshot{read: id, id: id}
 			s.kernelState, err = f.readStateOnce()
 			return err
 		}

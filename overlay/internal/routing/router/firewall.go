@@ -172,8 +172,10 @@ func (f *firewall) run(ctx context.Context, check func()) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	wg.Go(func() {
-		err := fw.Watch(ctx, func() {
-			f.repair.Fire()
+		err := f.table.Watch(ctx, func(own bool) {
+			if !own {
+				f.repair.Fire()
+			}
 			f.diagnose.Fire()
 		})
 		if ctx.Err() == nil {
