@@ -32,9 +32,8 @@ const (
 	// samplePause is the interval at which a gateway samples its own findings. Its record changes only after two successive
 	// samples agree.
 	samplePause = 5 * time.Second
-	// idleSamplePause is the interval for an idle gateway whose components report no change. It is long because a sample
-	// builds the whole status.
-	idleSamplePause = time.Minute
+	// idleSampleFactor lengthens the interval for an idle or overloaded gateway, because a sample builds the whole status.
+	idleSampleFactor = 12
 	// answerAge is how long this gateway reuses its own findings, which bounds the work that peers can cause.
 	answerAge = time.Second
 	// cacheAge is how long Warned reuses the answer of a peer.
@@ -128,12 +127,9 @@ func (s *Service) Run(ctx context.Context) error {
 	)
 	// Scale adapts the pause to the size of the mesh, and Aligned lets this loop wake up together with other loops.
 	for loop.Sleep(ctx, loop.Aligned(s.cfg.Registry.Scale(samplePause))) {
-		// A sample is expensive. An idle gateway skips it while no change of the flag is pending, and the findings that its
-		// components report themselves have not changed. An overloaded gateway skips it too.
-		_, idle := s.cfg.Activity.Idle()
 		current := s.cfg.Report.Findings()
 		settled := lastSample == s.warns.Load() && slices.Equal(current, reported)
-		if (idle && settled || s.cfg.Activity.Slack() > 0) && time.Since(sampled) < idleSamplePause {
+		if time.Since(sampled) < s.sampleAge(settled) {
 			continue
 		}
 		sampled = time.Now()
@@ -148,6 +144,20 @@ func (s *Service) Run(ctx context.Context) error {
 		lastSample = warns
 	}
 	return nil
+}
+
+// sampleAge returns for how long a sample counts. settled says that no change of the flag is pending, and that the findings
+// which the components report themselves have not changed.
+func (s *Service) sampleAge(settled bool) time.Duration {
+	pause := s.cfg.Activity.IdlePause() // grows with the mesh, as the cost of a sample does
+	_, idle := s.cfg.Activity.Idle()
+	switch {
+	case idle && settled, s.cfg.Activity.Slack() > 0:
+		return idleSampleFactor * pause
+	case settled:
+		return pause - samplePause
+	}
+	return 0
 }
 
 // HandleFindings answers peerapi.OpFindings, for gateways of this organisation only.

@@ -53,7 +53,7 @@ func TestIdleGatewaySamplesRarelyUntilAComponentWarns(t *testing.T) {
 		go func() { _ = s.Run(t.Context()) }()
 		time.Sleep(loop.IdleAfter + time.Second) // virtual
 		samples.Store(0)
-		time.Sleep(10 * idleSamplePause)
+		time.Sleep(10 * time.Minute)
 		if got := samples.Load(); got != 10 {
 			t.Errorf("%d samples, want 10", got)
 		}

@@ -140,8 +140,8 @@ func (s *Service) updateBypassUntil(ctx context.Context, stop <-chan time.Time) 
 		var resumed <-chan struct{} // fires when an idle gateway becomes active
 		if s.cfg.Host.Managed() {
 			s.UpdateBypass(ctx)
-			pause := loop.Coarse(s.cfg.Registry.Scale(bypassInterval))
-			pause, resumed = s.cfg.Activity.Extend(pause)
+			var pause time.Duration
+			pause, resumed = s.cfg.Activity.Extend(s.cfg.Activity.Poll(bypassInterval))
 			again = time.After(pause)
 		}
 		select {

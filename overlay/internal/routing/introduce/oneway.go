@@ -8,7 +8,6 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/via"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/path"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/budget"
-	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 )
 
 // A peer may answer this gateway's probes and yet have no path to this gateway: a symmetric NAT maps this gateway to an
@@ -36,7 +35,7 @@ type backoff struct {
 
 // RunOneWay introduces this gateway again to peers that answer its probes but send none (NAT traversal).
 func (i *Introducer) RunOneWay(ctx context.Context) error {
-	for i.cfg.Activity.Sleep(ctx, loop.Coarse(i.cfg.Registry.Scale(oneWayInterval/2+rand.N(oneWayInterval)))) {
+	for i.cfg.Activity.Sleep(ctx, i.cfg.Activity.Poll(oneWayInterval/2+rand.N(oneWayInterval))) {
 		// The introductions are concurrent, because after a mass start behind a NAT all peers may need one.
 		dialAll(ctx, i.oneWayDue(time.Now()), i.reintroduce)
 		if len(i.oneWay) > 0 {

@@ -18,6 +18,9 @@ const (
 	burstPause      = 250 * time.Millisecond
 	burstPasses     = 6 // passes in a row whose pause is cut to burstPause
 	maxPause        = 3 * time.Second
+	// The slack of a slow gateway counts once for each slackGateways gateways, and at most maxSlackFactor times.
+	slackGateways  = 50
+	maxSlackFactor = 4
 )
 
 // The loss of an unused path may wait for a pass. When a large mesh is partitioned, such paths time out one by one for minutes.
@@ -56,6 +59,7 @@ func (p *pace) wait(ctx context.Context, gateways int, slack time.Duration) {
 			pause = burstPause
 		}
 	}
+	slack = min(max(slack, slack*time.Duration(gateways)/slackGateways), maxSlackFactor*slack)
 	select {
 	case <-ctx.Done():
 	case <-p.urgent:

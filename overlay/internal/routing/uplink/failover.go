@@ -116,7 +116,7 @@ func (f *Failover) Run(ctx context.Context) error {
 		pause := checkInterval/2 + rand.N(checkInterval)
 		var resumed <-chan struct{}
 		if len(f.multiPath) == 0 { // there is nothing to fail over to, so a large mesh or an idle gateway checks less often
-			pause, resumed = f.cfg.Activity.Extend(loop.Coarse(f.cfg.Registry.Scale(pause)))
+			pause, resumed = f.cfg.Activity.Extend(f.cfg.Activity.Poll(pause))
 		}
 		select {
 		case <-ctx.Done():

@@ -12,6 +12,8 @@ const (
 	// IdleAfter is the time without traffic or a change after which a gateway is idle. It exceeds the 25 s between
 	// two reports of traffic on a path.
 	IdleAfter = 30 * time.Second
+	// pollPerGateway lengthens a short pause in a large mesh, up to IdleInterval. See Poll.
+	pollPerGateway = 50 * time.Millisecond
 	// idlePerGateway lengthens the pause of an idle loop in a large mesh, up to Upkeep, because most passes visit all gateways.
 	idlePerGateway = 300 * time.Millisecond
 	// slackFactor multiplies Slack for a loop that polls, because there are a dozen such loops.
@@ -84,19 +86,30 @@ func (a *Activity) Idle() (resumed <-chan struct{}, idle bool) {
 	return a.resumed, true
 }
 
-// idlePause returns the time between two passes of a loop on an idle gateway.
-func (a *Activity) idlePause() time.Duration {
-	if a.gateways == nil {
-		return IdleInterval
+func (a *Activity) meshSize() int {
+	if a == nil || a.gateways == nil {
+		return 0
 	}
-	return min(max(IdleInterval, time.Duration(a.gateways())*idlePerGateway), Upkeep)
+	return a.gateways()
+}
+
+// Poll returns the pause of a loop that visits all gateways in each pass: about d in a small mesh, and longer in a large mesh.
+// Every join ends the idleness of all gateways, so these loops would otherwise cost more than the join itself.
+func (a *Activity) Poll(d time.Duration) time.Duration {
+	gateways := a.meshSize()
+	return Coarse(max(Scale(d, gateways), min(time.Duration(gateways)*pollPerGateway, IdleInterval)))
+}
+
+// IdlePause returns the time between two passes of a loop on an idle gateway.
+func (a *Activity) IdlePause() time.Duration {
+	return min(max(IdleInterval, time.Duration(a.meshSize())*idlePerGateway), Upkeep)
 }
 
 // Extend extends a short pause to a shared wake-up if the gateway is idle. It then also returns the
 // channel of Idle, so that the caller can end the pause early. Otherwise it returns pause, which an overload lengthens, and nil.
 func (a *Activity) Extend(pause time.Duration) (_ time.Duration, resumed <-chan struct{}) {
-	if resumed, idle := a.Idle(); idle && pause < a.idlePause() {
-		return Aligned(a.idlePause()), resumed
+	if resumed, idle := a.Idle(); idle && pause < a.IdlePause() {
+		return Aligned(a.IdlePause()), resumed
 	}
 	return pause + slackFactor*a.Slack(), nil
 }

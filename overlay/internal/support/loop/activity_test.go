@@ -67,3 +67,13 @@ func TestIdleLoopsOfALargeMeshRunLessOften(t *testing.T) {
 		})
 	}
 }
+
+func TestPollingOfALargeMeshIsRarer(t *testing.T) {
+	for gateways, want := range map[int]time.Duration{2: time.Second, 60: 3 * time.Second, 200: IdleInterval, 2000: 10 * time.Second} {
+		synctest.Test(t, func(t *testing.T) {
+			if got := NewActivity(nil, func() int { return gateways }).Poll(time.Second); got != want {
+				t.Errorf("%d gateways: got %v, want %v", gateways, got, want)
+			}
+		})
+	}
+}
