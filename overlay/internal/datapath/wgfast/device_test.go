@@ -88,6 +88,25 @@ func TestManyInitiationsAreLoad(t *testing.T) {
 	}
 }
 
+func TestStandingQueueSparesOnlyItsNewestInitiations(t *testing.T) {
+	const waiting = 5 * drainedQueue
+	for wait, want := range map[time.Duration]uint64{staleInitiation: 0, 2 * staleInitiation: waiting - drainedQueue} {
+		synctest.Test(t, func(t *testing.T) {
+			d := &Device{handshakeQueue: make(chan queuedHandshake, handshakeQueueSize), started: time.Now()}
+			d.cookieChecker = newCookieChecker(new(Key))
+			for range waiting {
+				d.enqueueHandshake(append([]byte{typeInitiation}, make([]byte, initiationSize-1)...), testEndpoint(1))
+			}
+			time.Sleep(wait) // virtual
+			close(d.handshakeQueue)
+			d.runHandshakeWorker()
+			if got := d.drops[dropHandshakeQueue].Load(); got != want {
+				t.Errorf("after %v, %d of %d initiations are dropped unread, want %d", wait, got, waiting, want)
+			}
+		})
+	}
+}
+
 func TestRecordedInitiationsAreNotAnswered(t *testing.T) {
 	inBubble(t, func(t *testing.T, p *network, a, b *host) {
 		a.send(b)

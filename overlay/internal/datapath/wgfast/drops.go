@@ -14,7 +14,7 @@ const (
 	dropSource                           // the source address is not in the peer's allowed IPs
 	dropCongestionMark                   // the outer header has CE, and the packet is not ECN-capable
 	dropInterfaceWrite                   // the interface refused the packet
-	dropHandshakeQueue                   // the handshake queue is full
+	dropHandshakeQueue                   // the handshake queue is full, or an initiation has waited in it for too long
 	dropHandshakeLoad                    // under load: no cookie, or above the rate limit
 	dropHandshake                        // handshake message that is not authentic, not expected or a replay
 	offloadRefused                       // not a drop: the interface refused a coalesced packet, so its segments were written singly

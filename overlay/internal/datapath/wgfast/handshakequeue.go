@@ -22,10 +22,19 @@ const (
 	maxHandshakeWorkers = 4
 )
 
+// A peer ignores the response to an initiation that it has repeated meanwhile. Behind a standing queue, a slow device would
+// therefore spend all its time on handshakes that never complete. So an initiation that has waited for staleInitiation
+// is dropped, unless the queue has nearly drained, as after a single stall.
+const (
+	staleInitiation = time.Second
+	drainedQueue    = 8
+)
+
 // queuedHandshake is a handshake message or cookie reply, with its source.
 type queuedHandshake struct {
 	message []byte
 	from    conn.Endpoint
+	arrived time.Duration // by Device.now
 }
 
 // enqueueHandshake passes a copy of a message to the handshake workers, so that transport messages do not wait for
@@ -36,7 +45,7 @@ func (d *Device) enqueueHandshake(b []byte, from conn.Endpoint) {
 		return
 	}
 	select {
-	case d.handshakeQueue <- queuedHandshake{bytes.Clone(b), from}:
+	case d.handshakeQueue <- queuedHandshake{bytes.Clone(b), from, d.now()}:
 	default:
 		d.drops.add(dropHandshakeQueue, 1)
 	}
@@ -60,6 +69,10 @@ func (d *Device) runHandshakeWorker() {
 			d.handleCookieReply(h.message)
 			continue
 		}
+		if d.isStale(h) {
+			d.drops.add(dropHandshakeQueue, 1)
+			continue
+		}
 		if !d.cookieChecker.validMAC1(h.message) {
 			d.drops.add(dropHandshake, 1)
 			continue
@@ -76,6 +89,11 @@ func (d *Device) runHandshakeWorker() {
 			d.refunds.add(h.from.DstIP())
 		}
 	}
+}
+
+// isStale reports whether a message is an initiation whose response would come too late.
+func (d *Device) isStale(h queuedHandshake) bool {
+	return typeOf(h.message) == typeInitiation && len(d.handshakeQueue) >= drainedQueue && d.now()-h.arrived > staleInitiation
 }
 
 // handleCookieReply stores the cookie of a reply with the peer that owns the receiver index. It ignores an invalid reply.
