@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/budget"
 )
 
@@ -68,6 +69,20 @@ func (r *rttRange) add(rtt time.Duration, now time.Time) (queued time.Duration, 
 // spread returns by how much the slowest recent reply has exceeded the base delay.
 func (r *rttRange) spread() time.Duration {
 	return max(r.highest[0], r.highest[1]) - min(r.lowest[0], r.lowest[1])
+}
+
+// lateness returns by how much the latest reply has exceeded the base delay. A first reply has no base delay to compare
+// with, so the usual timeout stands in.
+func (r *rttRange) lateness() time.Duration {
+	return r.latest - min(r.lowest[0], r.lowest[1], minReplyTimeout)
+}
+
+// Slow reports whether the latest reply of a peer was so late that its other answers may wait in a queue too.
+func (p *Prober) Slow(id trust.GatewayID) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	pe := p.peers[id]
+	return pe != nil && pe.path != nil && pe.path.recent.lateness() > toleratedSpread
 }
 
 // margin returns how much longer than usual a reply of an overloaded peer may take.
@@ -135,7 +150,7 @@ func (p *Prober) reportDelay(probe *pendingProbe, now time.Time) {
 	}
 	rtt := now.Sub(probe.sent)
 	queued, ok := probe.to.recent.add(rtt, now)
-	if late := max(queued, rtt-minReplyTimeout); late > toleratedSpread { // A first reply has no base delay to compare with.
+	if late := probe.to.recent.lateness(); late > toleratedSpread {
 		p.slowPeers.add(lateReply{probe.peer, late, now})
 	}
 	if ok && probe.to.relay == nil {

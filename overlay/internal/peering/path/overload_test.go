@@ -121,6 +121,9 @@ func TestPeerThatAnswersLateIsNotTakenForAFirewall(t *testing.T) {
 		a.prober.mu.Unlock()
 		n.setDelay("192.0.2.2", lossTimeout)
 		pass(time.Minute)
+		if !a.prober.Slow(b.id) {
+			t.Error("the peer does not count as slow")
+		}
 		a.prober.Suspect(b.id)
 		pass(5 * time.Minute)
 		if blocked := a.prober.Counters().Blocked; blocked > 0 || !a.path(b).Alive {
