@@ -60,13 +60,14 @@ func TestEveryIdlePeerGetsItsTurnWhileOthersKeepFailing(t *testing.T) {
 
 func TestNegotiationsWithIdlePeersAreSpreadOut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s, _, _ := runWithIdlePeers(t)
+		s, _, ids := runWithIdlePeers(t)
+		gap := time.Duration(len(ids)) * idleSpread
 		for before := uint64(0); before < burst; {
-			time.Sleep(idleGap) // virtual
+			time.Sleep(gap) // virtual
 			synctest.Wait()
 			begun := s.cfg.Report.Counters()["quantum.failed"]
 			if begun > before+1 {
-				t.Fatalf("%d negotiations within %v", begun-before, idleGap)
+				t.Fatalf("%d negotiations within %v", begun-before, gap)
 			}
 			before = begun
 		}
@@ -76,7 +77,7 @@ func TestNegotiationsWithIdlePeersAreSpreadOut(t *testing.T) {
 func TestIdlePeersThatWaitForTheirTurnAreNotPolled(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, d, ids := runWithIdlePeers(t)
-		time.Sleep(90 * time.Second) // virtual: the first burst of negotiations
+		time.Sleep(burst * idleInterval / 2) // virtual: the first burst of negotiations
 		d.reads.Store(0)
 		time.Sleep(10 * time.Minute) // virtual
 		if got := d.reads.Swap(0); got > 15 {

@@ -227,10 +227,11 @@ func (c *Reconciler) Run(ctx context.Context) error {
 	}
 }
 
-// untilResync returns the time until the next pass without an event. An idle gateway waits for the longer loop.Upkeep.
+// untilResync returns the time until the next pass without an event. An idle gateway waits for the longer loop.Upkeep,
+// and so does any gateway of a large mesh.
 func (c *Reconciler) untilResync() time.Duration {
 	if _, idle := c.cfg.Activity.Idle(); idle {
 		return loop.Aligned(loop.Upkeep)
 	}
-	return loop.Aligned(resync)
+	return loop.Aligned(max(resync, c.cfg.Activity.IdlePause()))
 }
