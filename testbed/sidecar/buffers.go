@@ -90,6 +90,9 @@ func (s *supervisor) interruptWriters() {
 			threaded = append(threaded, h)
 		}
 	}
+	if s.runEnding {
+		writers = append(writers, s.otherPythons(writers)...)
+	}
 	size := s.samplesSize()
 	for range 2 { // after the first signal, Python waits for its other threads
 		for _, p := range writers {
@@ -112,10 +115,40 @@ func (s *supervisor) interruptWriters() {
 	}
 }
 
+// otherPythons returns the Python programs that SIGTERM would end without their finally and atexit, where they may write
+// the samples of a list. It leaves out those with other programs as children, which subprocess.run kills at SIGINT.
+func (s *supervisor) otherPythons(known []process) []process {
+	all := s.processes()
+	launchers := map[process]bool{}
+	for _, p := range all {
+		if p.alive() && !p.isPython() {
+			launchers[process(p.number("status", "PPid", 10))] = true
+		}
+	}
+	return slices.DeleteFunc(all, func(p process) bool {
+		isInterruptible := p.isPython() && p.catches(unix.SIGINT) && !p.catches(unix.SIGTERM)
+		return !isInterruptible || p.isFork() || p.isFilter() || launchers[p] || slices.Contains(known, p)
+	})
+}
+
+// noteAbandonedWriter warns of a source of samples that still runs when the program has exited by itself.
+func (s *supervisor) noteAbandonedWriter() {
+	v := s.survey()
+	isOpen := func(p process) bool { return len(v.descriptors(p)) > 0 }
+	for _, p := range v.processes {
+		if !p.isFilter() && (isOpen(p) || slices.ContainsFunc(v.pipeline(p), isOpen)) {
+			s.warnOnce("it exited while a background process still wrote to %s, and that process was cut off; wait for it", MetricsFile)
+		}
+	}
+}
+
 // drain ends the processes that outlive the program, if they may have results. The filters of a pipeline get no
 // signal, because they flush when their input ends.
 func (s *supervisor) drain() {
 	s.noteEndedWriters()
+	if !s.programStopping {
+		s.noteAbandonedWriter()
+	}
 	awaited := slices.DeleteFunc(s.processes(), func(p process) bool { return !p.isFilter() })
 	awaited = slices.AppendSeq(awaited, maps.Keys(s.writers))
 	if len(s.holders())+len(awaited) == 0 {
@@ -149,6 +182,7 @@ func (s *supervisor) drain() {
 // stop ends the program at the end of the run, and returns its exit code. A program may handle SIGTERM and still exit
 // without flushing. Unless a line is cut off, that looks like a program without samples, and so gives only a warning.
 func (s *supervisor) stop() int {
+	s.runEnding = true
 	holders := s.holders()
 	code := s.terminate()
 	for _, h := range holders {

@@ -102,6 +102,8 @@ func TestEachSampleOfADrawnProgramIsCountedOrReportedAsLost(t *testing.T) {
 		{script: python(imports+"f = io.TextIOWrapper(sys.stdout.buffer)\n"+write+quietHang) + toFile},
 		{script: python(imports+`f = open("/dev/stdout", "w")`+"\n"+write+quietHang) + " | cat" + toFile, action: Kill},
 		{script: python(imports+`f = io.TextIOWrapper(open(m, "ab"))`+"\n"+write+hang) + " & wait", lossy: true, few: true},
+		{script: "exec " + python(imports+"import atexit; atexit.register(lambda: open(m, \"a\").write(n * \"a,1\\n\"))\n"+hang)},
+		{script: python(imports+"f = open(m, \"a\"); f.write(\"b,1\\n\")\ntry: "+hang+"\nfinally: f.write(n * \"a,1\\n\")") + "; sleep 600"},
 		{script: talks + " | awk '{print}'" + toFile, lossy: true, few: true},
 		{script: talks + " | tee -a outputs/metrics.csv >/dev/null", lossy: true, few: true},
 		{script: opens + `print F "name,value\n"; F->flush; print F "a,1\n" for 1..shift; warn "up"; sleep 600' $n`, lossy: true, few: true},
@@ -212,6 +214,13 @@ assert not open("other.csv", "w").line_buffering and open("outputs/metrics.csv",
 	if err := cmd.Run(); err != nil {
 		t.Errorf("%v: %s", err, p.read(logPath))
 	}
+}
+
+func TestWriterThatOutlivesItsJobIsNamed(t *testing.T) {
+	t.Parallel()
+	p := newPod(t)
+	p.supervise("{ echo a,1; sleep 600; } | cat >>outputs/metrics.csv & until [ -s outputs/metrics.csv ]; do sleep 0.1; done", "--finishes")
+	p.await(journalPath, "was cut off; wait for it", 1)
 }
 
 func TestWrittenFileBeyondTheLimitIsNamed(t *testing.T) {

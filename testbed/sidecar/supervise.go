@@ -41,6 +41,7 @@ type supervisor struct {
 	ordersApplied   int  // how many of Control.Orders have been carried out
 	hookPID         int  // the PID of the preStop hook while it runs, or 0
 	containerEnding bool // the kubelet has sent SIGTERM
+	runEnding       bool // the runner has ordered the stop
 	programStopping bool // the program has got a signal that ends it, so failures of its background processes are expected
 	warned          bool // the journal already has an entry about a background process that has failed
 	signals         chan os.Signal

@@ -38,8 +38,8 @@ func (w *watcher) judgePod(m *member, out *results.Pod, measuredFrom time.Time, 
 	}
 	for _, e := range m.entries {
 		if e.Unflushed != "" {
-			w.record.AddFinding(manifest.Data, "pod %s: %.64s in container %s was killed, and had not written its output for %s line by line, "+
-				"so the samples in its buffer are lost; flush each line, as with stdbuf -oL, or flush and exit on SIGTERM",
+			w.record.AddFinding(manifest.Data, "pod %s: %.64s in container %s was killed, and was not seen to write to %s line by line, "+
+				"so any samples in its buffer are lost; flush each line, or flush and exit on SIGTERM",
 				m.name, e.Unflushed, e.Container, sidecar.MetricsFile)
 		}
 		if e.TCP != nil {
