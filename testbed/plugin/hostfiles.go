@@ -78,8 +78,8 @@ func copyRegularFile(w io.Writer, name string) {
 
 // watchWorkingDirectory covers the files that no command names, such as modules. It fails if one has changed since the
 // directory's first run, and the returned function names those that change later. A new file changes no program by itself.
-func watchWorkingDirectory(d *results.Directory, experimentFile string) (func() []string, error) {
-	first, err := d.HostFiles(func() hostview.Digests { return stampWorkingDirectory(experimentFile) })
+func watchWorkingDirectory(d *results.Directory, experimentFile string, words []string) (func() []string, error) {
+	first, err := d.HostFiles(func() hostview.Digests { return stampWorkingDirectory(experimentFile, words) })
 	if err != nil {
 		return nil, err
 	}
@@ -98,9 +98,9 @@ func watchWorkingDirectory(d *results.Directory, experimentFile string) (func() 
 }
 
 // stampWorkingDirectory returns a digest of each file that may belong to a program. It leaves out results, the experiment
-// file, the output of this command, and the hidden files and documents that no source names. It reads only so much,
-// because each run repeats that.
-func stampWorkingDirectory(experimentFile string) hostview.Digests {
+// file, the output of this command, and the hidden paths and documents that no source, no word of a command
+// and no entry of PATH names. It reads only so much, because each run repeats that.
+func stampWorkingDirectory(experimentFile string, words []string) hostview.Digests {
 	digests, budget := hostview.Digests{}, int64(32<<20)
 	experiment, _ := os.Stat(experimentFile) // SameFile is false for nil
 	stdout, _ := os.Stdout.Stat()
@@ -111,14 +111,18 @@ func stampWorkingDirectory(experimentFile string) hostview.Digests {
 			budget -= size
 		}
 	}
-	var sources [][]byte
-	optional := map[string]int64{} // the sizes of the hidden files and documents
-	_ = filepath.WalkDir(".", func(name string, entry fs.DirEntry, err error) error {
-		if err != nil || name == "." {
+	sources := [][]byte{[]byte(strings.Join(words, " ")), []byte(os.Getenv("PATH"))}
+	optional := map[string]fs.DirEntry{} // the hidden paths and the documents
+	top := "."
+	visit := func(name string, entry fs.DirEntry, err error) error {
+		if err != nil || name == top {
 			return nil // a pod cannot read the directory either
 		}
-		skipped := strings.HasPrefix(entry.Name(), ".") || entry.Name() == "__pycache__"
-		if entry.IsDir() && (skipped || results.IsDirectory(name)) {
+		hidden := strings.HasPrefix(entry.Name(), ".")
+		if entry.IsDir() && (entry.Name() == "__pycache__" || slices.Contains(versionControl, entry.Name()) || results.IsDirectory(name)) {
+			return fs.SkipDir
+		} else if entry.IsDir() && hidden {
+			optional[name] = entry
 			return fs.SkipDir
 		}
 		info, err := entry.Info()
@@ -127,8 +131,8 @@ func stampWorkingDirectory(experimentFile string) hostview.Digests {
 		}
 		switch {
 		case os.SameFile(info, experiment) || os.SameFile(info, stdout) || os.SameFile(info, stderr):
-		case skipped || isDocument(".", name):
-			optional[name] = info.Size()
+		case top == "." && (hidden || isDocument(".", name)):
+			optional[name] = entry
 		default:
 			if info.Size() <= min(maxSource, budget) && !project.IsLibrary(name) {
 				if text, err := os.ReadFile(name); err == nil && isText(text) {
@@ -138,10 +142,17 @@ func stampWorkingDirectory(experimentFile string) hostview.Digests {
 			add(name, info.Size())
 		}
 		return nil
-	})
+	}
+	_ = filepath.WalkDir(top, visit)
 	for _, name := range slices.Sorted(maps.Keys(optional)) {
-		if slices.ContainsFunc(sources, func(text []byte) bool { return bytes.Contains(text, []byte(filepath.Base(name))) }) {
-			add(name, optional[name])
+		info, err := optional[name].Info()
+		if err != nil || !slices.ContainsFunc(sources, func(text []byte) bool { return bytes.Contains(text, []byte(info.Name())) }) {
+			continue
+		}
+		if top = name; info.IsDir() {
+			_ = filepath.WalkDir(top, visit)
+		} else {
+			add(name, info.Size())
 		}
 	}
 	return digests

@@ -96,7 +96,7 @@ func prepare(cmd *cobra.Command, open opener, file string, f *runFlags, use func
 	// The runner calls each of r.Checks for each run. The checks report files of this machine that have changed meanwhile.
 	if checked.UsesHost {
 		named := watchHostFiles(checked.HostWords)
-		others, err := watchWorkingDirectory(d, file)
+		others, err := watchWorkingDirectory(d, file, checked.HostWords)
 		if err != nil {
 			return err
 		}

@@ -2,6 +2,7 @@ package plugin
 
 import (
 	"archive/tar"
+	"bufio"
 	"bytes"
 	"context"
 	"encoding/json"
@@ -30,7 +31,7 @@ var versionControl = []string{".git", ".hg", ".svn", ".bzr", ".jj", ".pijul", ".
 
 // contents says what an archive has of the project, and why it has not been written.
 type contents struct {
-	Packed    []string `json:"packed"`    // the files of the project
+	Packed    []string `json:"packed"`    // the files of the project, and those that the programs have written
 	LeftOut   []string `json:"leftOut"`   // files and directories, each with the reason
 	Undecided []string `json:"undecided"` // the likely secrets that prevent the archive
 }
@@ -55,6 +56,7 @@ type publisher struct {
 	logins    []string          // those that the sources do not have anyway
 	leftOut   map[string]string // the reason for each path whose directory is not left out
 	omitted   fingerprints      // of the files of the snapshot that are left out
+	written   map[string]bool   // the outputs in Packed, which each pod and run may repeat
 	quotes    quotes            // from those files
 	spool     *os.File          // the edited snapshot, whose size must be known before it is packed
 	contents
@@ -64,7 +66,7 @@ var errUndecided = errors.New("likely secrets")
 
 // write packs the archive, and returns its path. If it finds likely secrets, it returns "", and p.Undecided names them.
 func (p *publisher) write(ctx context.Context, reports []string) (string, error) {
-	p.leftOut, p.quotes = map[string]string{}, quotes{}
+	p.leftOut, p.written, p.quotes = map[string]string{}, map[string]bool{}, quotes{}
 	if p.snapshot != nil {
 		reports = append(reports, manifest.ProjectFile, results.ProjectInfoFile)
 	}
@@ -147,7 +149,7 @@ func (p *publisher) readNames() {
 		paths := slices.Concat([]string{dir, p.recorded.Directory}, filepath.SplitList(shell.Getenv("PATH")), p.recorded.Private())
 		homes = append(homes, home, resolved)
 		for _, login := range []string{shell.Getenv("USER"), shell.Getenv("LOGNAME")} {
-			if login != "" && login != "root" {
+			if login != "" && login != "root" && login != anonymousLogin {
 				homes = append(homes, directoriesOf(login, paths)...)
 				p.logins = append(p.logins, login)
 			}
@@ -265,6 +267,9 @@ func (p *publisher) examine(h *tar.Header, content io.Reader, searchText func(pa
 		return content, err
 	}
 	name := h.Name // the header gets its name in the archive before the content is read
+	if held, ok := content.(*bytes.Reader); ok && !project.IsLibrary(name) {
+		p.examineMembers(name, held)
+	}
 	return &searchingReader{content: content, search: func(part []byte, first bool) {
 		if (first || isText(part)) && project.LooksSecret(name, part) {
 			p.suspect(name, "looks like a secret")
@@ -276,6 +281,27 @@ func (p *publisher) examine(h *tar.Header, content io.Reader, searchText func(pa
 			searchText(part)
 		}
 	}}, err
+}
+
+// examineMembers searches a file that is an archive itself, such as a backup of the project. It leaves the file unread.
+func (p *publisher) examineMembers(name string, content *bytes.Reader) {
+	whole, _ := io.ReadAll(io.NewSectionReader(content, 0, content.Size())) // memory does not fail
+	var private string
+	project.Members(whole, func(member string, head []byte) {
+		_, belowTop, _ := strings.Cut(member, "/")
+		isOmitted := func(name string) bool { return p.ignored[name] || p.unwanted[name] }
+		isHidden := strings.HasPrefix(member, ".") && p.snapshot != nil && p.snapshot.has(member)
+		inHistory := slices.ContainsFunc(strings.Split(member, "/"), func(e string) bool { return slices.Contains(versionControl, e) })
+		if !isText(head) {
+			head = nil // only its name tells
+		}
+		if private == "" && (isOmitted(member) || isOmitted(belowTop) || isHidden || inHistory || project.LooksSecret(member, head)) {
+			private = member
+		}
+	})
+	if private != "" {
+		p.suspect(name, "contains "+private)
+	}
 }
 
 // notePublicLogins ends the search for a login that is a word of the author's own sources, which are packed before the runs.
@@ -320,6 +346,11 @@ func (p *publisher) editSnapshot(h *tar.Header, snapshot io.Reader) (io.Reader, 
 	err = project.Rewrite(f, snapshot, p.experiment.Project.MaxSize, func(h *tar.Header, content io.Reader) (io.Reader, error) {
 		if !p.replay && p.excludes(h.Name) {
 			return nil, p.noteOmitted(h, content)
+		}
+		buffered := bufio.NewReader(content)
+		if content = buffered; !p.replay && !p.isApproved(h.Name) && results.BeginsArchive(buffered) {
+			p.leftOut[h.Name] = "an earlier archive" // it has the files that were not excluded then
+			return nil, nil
 		}
 		if h.Typeflag != tar.TypeDir {
 			p.Packed = append(p.Packed, h.Name)
@@ -382,7 +413,7 @@ func (r *searchingReader) Read(b []byte) (int, error) {
 }
 
 // print writes the lines of the summary that say what the archive has.
-func (c contents) print(w io.Writer) {
+func (c contents) print(w io.Writer, written bool) {
 	if len(c.Undecided) > 0 {
 		fmt.Fprintf(w, "warning: no archive was written, because of %s; the results are kept. List a file in .gitignore or %s, "+
 			"edit an output, or approve it with --publish NAME, and repeat the command\n", cli.Plain(abbreviate(c.Undecided)), ignoreFile)
@@ -390,6 +421,8 @@ func (c contents) print(w io.Writer) {
 	}
 	if len(c.Packed) > 0 {
 		fmt.Fprintf(w, "packed:  the experiment, its results, and %s\n", cli.Plain(abbreviate(c.Packed)))
+	} else if written {
+		fmt.Fprintln(w, "packed:  the experiment and its results")
 	}
 	if len(c.LeftOut) > 0 {
 		fmt.Fprintf(w, "omitted: %s; if a replay needs one, add --publish PATH. --json lists all files\n", cli.Plain(abbreviate(c.LeftOut)))

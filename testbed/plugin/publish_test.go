@@ -4,6 +4,7 @@ import (
 	"archive/tar"
 	"bytes"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"math/rand/v2"
@@ -169,6 +170,28 @@ func TestOutputThatQuotesAnOmittedFileWithholdsTheArchive(t *testing.T) {
 	})
 }
 
+func TestArchivesInTheProjectPublishNothingPrivate(t *testing.T) {
+	inDirectory(t, func(t *testing.T) {
+		c := projectCluster(t, "command: [python3, node.py]")
+		writeFiles(t, ".", map[string]string{"notes.dat": "private"})
+		s, _ := publishAsAlice(t, c, "")
+		must(t, errors.Join(os.Rename(s.Archive, "first.tar.gz"), os.RemoveAll("test-results")))
+		git(t, "init", "--quiet")
+		git(t, "add", "notes.dat", "node.py")
+		git(t, "-c", "user.name=a", "-c", "user.email=a@example.org", "commit", "--quiet", "--message", "first")
+		git(t, "archive", "--output", "backup.zip", "HEAD")
+		git(t, "archive", "--output", "backup.tgz", "--prefix", "top/", "HEAD")
+		git(t, "archive", "--output", "public.tgz", "HEAD", "node.py")
+		git(t, "rm", "--quiet", "--cached", "notes.dat")
+		writeFiles(t, ".", map[string]string{".gitignore": "notes.dat"})
+		s, _ = publishAsAlice(t, c, "")
+		want := []string{"backup.tgz (contains top/notes.dat)", "backup.zip (contains notes.dat)"}
+		if !slices.Equal(s.Contents.Undecided, want) || !slices.Contains(s.Contents.LeftOut, "first.tar.gz (an earlier archive)") {
+			t.Errorf("got %+v", s.Contents)
+		}
+	})
+}
+
 func TestLoginThatMayBeAWordOfTheResultsIsNeverReplaced(t *testing.T) {
 	const result = "sender,receiver\nalice,bob\n"
 	inDirectory(t, func(t *testing.T) {
@@ -299,8 +322,10 @@ func TestEditOfAFileThatAProgramOfTheHostNamesIsNoticed(t *testing.T) {
 	t.Chdir(t.TempDir())
 	writeFiles(t, ".", map[string]string{
 		"node.py": `open("input.txt"); open(".settings")`, "input.txt": "", ".settings": "", ".notes": "", "paper.tex": "", "paper.out": "",
+		".venv/lib/module.py": "", ".idea/state": "",
 	})
-	if got, want := stampWorkingDirectory("test.yaml").Files(), []string{".settings", "input.txt", "node.py"}; !slices.Equal(got, want) {
+	got := stampWorkingDirectory("test.yaml", []string{".venv/bin/python"}).Files()
+	if want := []string{".settings", ".venv/lib/module.py", "input.txt", "node.py"}; !slices.Equal(got, want) {
 		t.Errorf("got %v, want %v", got, want)
 	}
 }

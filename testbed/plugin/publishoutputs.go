@@ -158,5 +158,8 @@ func (p *publisher) editOutput(h *tar.Header, content io.Reader) (io.Reader, err
 		p.leftOut[name] = "a copy of an omitted file"
 		return nil, nil
 	}
+	if !p.written[name] {
+		p.written[name], p.Packed = true, append(p.Packed, name)
+	}
 	return p.examineWithLogin(h, content)
 }

@@ -238,8 +238,9 @@ func measure(cmd *cobra.Command, r *runner.Runner, f *runFlags, p *publisher, or
 	} else {
 		err = s.print(cmd.OutOrStdout(), d.Records)
 	}
-	if len(abandoned) > 0 && p.snapshot != nil && p.snapshot.omissions != "" { // a likely cause, whose warning has scrolled away
-		abandoned = append(abandoned, errors.New(p.snapshot.omissions))
+	hasFailed := len(abandoned) > 0 || s.Replay != nil && s.Replay.Verdict == results.Different
+	if hasFailed && p.snapshot != nil && p.snapshot.omissions != "" { // a likely cause, whose first warning has scrolled away
+		fmt.Fprintln(r.Progress, "warning:", cli.Plain(p.snapshot.omissions))
 	}
 	if err != nil || len(abandoned) > 0 {
 		return errors.Join(append(abandoned, err)...)

@@ -140,7 +140,7 @@ func (s summary) print(out io.Writer, records []results.Record) error {
 	if more := len(s.Warnings) - runner.MaxWarnings; more > 0 {
 		fmt.Fprintf(w, "warning: %d more are in warnings.csv\n", more)
 	}
-	s.Contents.print(w)
+	s.Contents.print(w, s.Archive != "")
 	fmt.Fprintf(w, "results: %s\nreport:  %s\narchive: %s\n", s.Directory, s.Report, cmp.Or(s.Archive, "none"))
 	return w.Flush()
 }

@@ -18,7 +18,7 @@ const secretWindow = 16 << 10
 
 var (
 	secretNames = []string{
-		".env", ".env.*", "*.env", ".envrc", ".netrc", ".npmrc", ".pypirc", ".pgpass", ".git-credentials", ".*_history",
+		".env", ".env.*", "*.env", ".envrc", "*netrc", ".npmrc", ".pypirc", "*pgpass", ".git-credentials", ".*_history",
 		"credentials", "credentials.*", "secret", "secrets", "secret.*", "secrets.*", "client_secret*", "token", "token.json", "token.txt",
 		"kaggle.json", "*kubeconfig", "*.p12", "*.pfx", "*.jks", "*.key", "*.tfstate",
 		"password", "passwords", "*password.txt", "*passwords.txt", "*_token.txt", "*api_key", "*api_key.txt", "*apikey.txt", ".htpasswd",
@@ -73,10 +73,13 @@ var passwordPatterns = map[string]*regexp.Regexp{
 	"authorization": regexp.MustCompile(`^authorization["']?[ \t]*[:=,][ \t]*["']?(bearer|basic|token) +[\w.~+/=-]{12,}`),
 	"requirepass":   redisPassword,
 	"masterauth":    redisPassword,
+	"mysql":         regexp.MustCompile(`^mysql\w* ([^\n|;&]* )?-p["']?[a-z]\w{5,}`),
 }
 
 // A value after one of these words counts if it looks random, and has this length.
-var randomAfter = map[string]int{"password": 6, "passwd": 6, "token": 8, "secret": 8, "api_key": 8, "api-key": 8, "apikey": 8}
+var randomAfter = map[string]int{
+	"password": 6, "passwd": 6, "_pass": 8, "_pwd": 8, "token": 8, "secret": 8, "api_key": 8, "api-key": 8, "apikey": 8,
+}
 
 var (
 	redisPassword  = regexp.MustCompile(`^\w+[ \t]+["']?` + literal)

@@ -3,6 +3,7 @@ package results
 import (
 	"archive/tar"
 	"bufio"
+	"bytes"
 	"cmp"
 	"compress/gzip"
 	"encoding/json"
@@ -120,6 +121,20 @@ type Archive struct {
 func IsArchive(r *bufio.Reader) bool {
 	magic, _ := r.Peek(2) // fewer bytes after an error, which do not match
 	return string(magic) == "\x1f\x8b"
+}
+
+// BeginsArchive reports whether a file begins like one of WriteArchive, and not only like any gzip. It consumes nothing.
+func BeginsArchive(r *bufio.Reader) bool {
+	if !IsArchive(r) {
+		return false
+	}
+	head, _ := r.Peek(r.Size()) // a shorter file has fewer bytes
+	decompressor, err := gzip.NewReader(bytes.NewReader(head))
+	if err != nil {
+		return false
+	}
+	h, err := tar.NewReader(decompressor).Next()
+	return err == nil && path.Base(h.Name) == indexFile
 }
 
 // Limits for reading an archive.
