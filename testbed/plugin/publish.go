@@ -58,6 +58,7 @@ type publisher struct {
 	omitted   fingerprints      // of the files of the snapshot that are left out
 	written   map[string]bool   // the outputs in Packed, which each pod and run may repeat
 	quotes    quotes            // from those files
+	lines     map[string]string // the omitted file for each of their longer lines
 	spool     *os.File          // the edited snapshot, whose size must be known before it is packed
 	contents
 }
@@ -66,7 +67,7 @@ var errUndecided = errors.New("likely secrets")
 
 // write packs the archive, and returns its path. If it finds likely secrets, it returns "", and p.Undecided names them.
 func (p *publisher) write(ctx context.Context, reports []string) (string, error) {
-	p.leftOut, p.written, p.quotes = map[string]string{}, map[string]bool{}, quotes{}
+	p.leftOut, p.written, p.quotes, p.lines = map[string]string{}, map[string]bool{}, quotes{}, map[string]string{}
 	if p.snapshot != nil {
 		reports = append(reports, manifest.ProjectFile, results.ProjectInfoFile)
 	}
@@ -285,23 +286,24 @@ func (p *publisher) examine(h *tar.Header, content io.Reader, searchText func(pa
 
 // examineMembers searches a file that is an archive itself, such as a backup of the project. It leaves the file unread.
 func (p *publisher) examineMembers(name string, content *bytes.Reader) {
-	whole, _ := io.ReadAll(io.NewSectionReader(content, 0, content.Size())) // memory does not fail
-	var private string
-	project.Members(whole, func(member string, head []byte) {
-		_, belowTop, _ := strings.Cut(member, "/")
-		isOmitted := func(name string) bool { return p.ignored[name] || p.unwanted[name] }
-		isHidden := strings.HasPrefix(member, ".") && p.snapshot != nil && p.snapshot.has(member)
-		inHistory := slices.ContainsFunc(strings.Split(member, "/"), func(e string) bool { return slices.Contains(versionControl, e) })
+	for member, head := range project.Members(content, content.Size()) {
 		if !isText(head) {
 			head = nil // only its name tells
 		}
-		if private == "" && (isOmitted(member) || isOmitted(belowTop) || isHidden || inHistory || project.LooksSecret(member, head)) {
-			private = member
+		if p.isPrivateMember(member) || project.LooksSecret(member, head) {
+			p.suspect(name, "contains "+member)
+			return
 		}
-	})
-	if private != "" {
-		p.suspect(name, "contains "+private)
 	}
+}
+
+// isPrivateMember reports whether a path in a nested archive is one that the archive leaves out.
+func (p *publisher) isPrivateMember(member string) bool {
+	_, belowTop, _ := strings.Cut(member, "/")
+	isOmitted := func(name string) bool { return p.ignored[name] || p.unwanted[name] }
+	isHidden := strings.HasPrefix(member, ".") && p.snapshot != nil && p.snapshot.has(member)
+	inHistory := slices.ContainsFunc(strings.Split(member, "/"), func(e string) bool { return slices.Contains(versionControl, e) })
+	return isOmitted(member) || isOmitted(belowTop) || isHidden || inHistory
 }
 
 // notePublicLogins ends the search for a login that is a word of the author's own sources, which are packed before the runs.
@@ -331,9 +333,13 @@ func (p *publisher) examineWithLogin(h *tar.Header, content io.Reader) (io.Reade
 	content, err = p.examine(h, content, search)
 	return &searchingReader{content: content, search: func(part []byte, _ bool) {
 		for file := range p.quotes.in(part) {
-			p.suspect("Text/"+file, "text of this omitted file is in "+name)
+			p.suspectText(file, name)
 		}
 	}}, err
+}
+
+func (p *publisher) suspectText(omitted, output string) {
+	p.suspect("Text/"+omitted, "text of this omitted file is in "+output)
 }
 
 // editSnapshot returns the snapshot without the files that the archive leaves out.

@@ -170,6 +170,24 @@ func TestOutputThatQuotesAnOmittedFileWithholdsTheArchive(t *testing.T) {
 	})
 }
 
+func TestFileThatAProgramDerivesFromAnOmittedTemplateWithholdsTheArchive(t *testing.T) {
+	inDirectory(t, func(t *testing.T) {
+		c := projectCluster(t, "command: [python3, node.py]")
+		const private = "diagnosis of the first participant"
+		writeFiles(t, ".", map[string]string{".gitignore": "*.in", "node.in": "name NODE\r\n" + private + "\r\nrate 5\r\n"})
+		c.written = map[string]string{"run/rate": "rate 5\n", "run/node.conf": "name app-0\n" + private + "\nrate 5\n"}
+		s, _ := publishAsAlice(t, c, "")
+		undecided := strings.Join(s.Contents.Undecided, " ")
+		if s.Archive != "" || !strings.HasPrefix(undecided, "Text/node.in (") || strings.Contains(undecided, "run/rate") {
+			t.Fatalf("got %+v", s.Contents)
+		}
+		writeFiles(t, ".", map[string]string{".planetignore": "run/*.conf"})
+		if s, packed := publishAsAlice(t, c, ""); !strings.Contains(packed, "run/rate") || strings.Contains(packed, private) {
+			t.Errorf("got %+v", s.Contents)
+		}
+	})
+}
+
 func TestArchivesInTheProjectPublishNothingPrivate(t *testing.T) {
 	inDirectory(t, func(t *testing.T) {
 		c := projectCluster(t, "command: [python3, node.py]")

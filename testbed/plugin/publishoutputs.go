@@ -122,6 +122,9 @@ func (p *publisher) noteOmitted(h *tar.Header, content io.Reader) error {
 		beginning = bytes.Clone(beginning)
 		p.quotes.add(h.Name, beginning)
 		for line := range bytes.Lines(beginning) {
+			if trimmed := bytes.TrimSpace(line); len(trimmed) >= shortestQuote {
+				p.lines[string(trimmed)] = h.Name
+			}
 			if at := bytes.IndexAny(line, "=:"); at > 0 {
 				name := bytes.Trim(bytes.TrimPrefix(line[:at], []byte("export ")), " \t\"'")
 				if value := bytes.Trim(line[at+1:], " \t\r\n\"',"); project.IsSecretVariable(string(name), string(value)) {
@@ -161,5 +164,21 @@ func (p *publisher) editOutput(h *tar.Header, content io.Reader) (io.Reader, err
 	if !p.written[name] {
 		p.written[name], p.Packed = true, append(p.Packed, name)
 	}
-	return p.examineWithLogin(h, content)
+	examined, err := p.examineWithLogin(h, content)
+	if isWritten {
+		examined = p.examineLines(h.Name, examined)
+	}
+	return examined, err
+}
+
+// examineLines searches a file of the working directory for single lines of the omitted files. A program often fills in
+// a private template there, and the author has not asked for that file, as by writing it to the outputs.
+func (p *publisher) examineLines(name string, content io.Reader) io.Reader {
+	return &searchingReader{content: content, search: func(part []byte, _ bool) {
+		for line := range bytes.Lines(part) {
+			if file, found := p.lines[string(bytes.TrimSpace(line))]; found {
+				p.suspectText(file, name)
+			}
+		}
+	}}
 }

@@ -3,9 +3,9 @@ package project
 import (
 	"archive/tar"
 	"archive/zip"
-	"bytes"
 	"compress/gzip"
 	"io"
+	"iter"
 	"path"
 )
 
@@ -15,36 +15,43 @@ const (
 	memberHead  = 64 << 10
 )
 
-// Members passes the path and the beginning of each file in a tar, tar.gz or zip archive to use. It passes nothing for other
+// Members yields the path and the beginning of each file in a tar, tar.gz or zip archive. It yields nothing for other
 // content, and stops at any damage.
-func Members(content []byte, use func(name string, head []byte)) {
-	pass := func(name string, r io.Reader) {
-		head, _ := io.ReadAll(io.LimitReader(r, memberHead)) // a part is better than nothing
-		use(path.Clean(name), head)
-	}
-	var r io.Reader = bytes.NewReader(content)
-	if bytes.HasPrefix(content, []byte("PK")) {
-		archive, _ := zip.NewReader(bytes.NewReader(content), int64(len(content))) // an unsafe path is an error too
-		for i := 0; archive != nil && i < min(len(archive.File), maxExpanded/memberHead); i++ {
-			if member, err := archive.File[i].Open(); err == nil {
-				pass(archive.File[i].Name, member)
-				_ = member.Close()
+func Members(content io.ReaderAt, size int64) iter.Seq2[string, []byte] {
+	var magic [2]byte
+	_, _ = content.ReadAt(magic[:], 0) // a shorter file is no archive
+	return func(yield func(string, []byte) bool) {
+		pass := func(name string, r io.Reader) bool {
+			head, _ := io.ReadAll(io.LimitReader(r, memberHead)) // a part is better than nothing
+			return yield(path.Clean(name), head)
+		}
+		switch whole := io.NewSectionReader(content, 0, size); string(magic[:]) {
+		case "PK":
+			zipMembers(whole, pass)
+		case "\x1f\x8b": // RFC 1952
+			if expanded, err := gzip.NewReader(whole); err == nil {
+				tarMembers(io.LimitReader(expanded, maxExpanded), pass)
 			}
+		default:
+			tarMembers(whole, pass)
 		}
-		return
 	}
-	if bytes.HasPrefix(content, []byte("\x1f\x8b")) { // RFC 1952
-		expanded, err := gzip.NewReader(r)
-		if err != nil {
+}
+
+func zipMembers(content *io.SectionReader, pass func(string, io.Reader) bool) {
+	archive, _ := zip.NewReader(content, content.Size()) // an unsafe path is an error too
+	for i, more := 0, archive != nil; more && i < min(len(archive.File), maxExpanded/memberHead); i++ {
+		if member, err := archive.File[i].Open(); err == nil {
+			more = pass(archive.File[i].Name, member)
+			_ = member.Close()
+		}
+	}
+}
+
+func tarMembers(content io.Reader, pass func(string, io.Reader) bool) {
+	for archive := tar.NewReader(content); ; {
+		if h, err := archive.Next(); err != nil || !pass(h.Name, archive) {
 			return
 		}
-		r = io.LimitReader(expanded, maxExpanded)
-	}
-	for archive := tar.NewReader(r); ; {
-		h, err := archive.Next()
-		if err != nil {
-			return
-		}
-		pass(h.Name, archive)
 	}
 }
