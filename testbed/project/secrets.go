@@ -57,7 +57,7 @@ func LooksSecret(name string, content []byte) bool {
 	if isText && bytes.Contains(content, []byte(`\"`)) { // a notebook has its code in strings of JSON
 		content = []byte(strings.NewReplacer(`\"`, `"`, `\n`, "\n").Replace(string(content)))
 	}
-	return isText && (hasToken(content) || hasPassword(content) || hasSecretVariable(content))
+	return isText && (hasToken(content) || hasPassword(content) || hasSecretVariable(content) || hasPasswordColumn(name, content))
 }
 
 // literal matches a value that is no reference to a variable, and no placeholder.
@@ -96,6 +96,9 @@ var (
 	// A run of letters and digits, and a number with its unit.
 	alphanumeric = regexp.MustCompile(`[a-zA-Z0-9]+`)
 	quantity     = regexp.MustCompile(`^[0-9]+[a-zA-Z]{0,5}$`)
+	// The name of a table, and a field of its header.
+	tableName      = regexp.MustCompile(`(?i)\.[ct]sv$`)
+	passwordColumn = regexp.MustCompile(`(?i)(\b|_)passw(or)?d"? *([,;\t\r]|$)`)
 	// Values that are settings, as for USE_AUTH.
 	setting = regexp.MustCompile(`(?i)^(true|false|none|null|basic|(en|dis)abled?|required|optional)$`)
 )
@@ -141,6 +144,12 @@ func hasRandomValue(text []byte) bool {
 		}
 	}
 	return false
+}
+
+// hasPasswordColumn reports whether a table has a column for passwords, and a row below its header.
+func hasPasswordColumn(name string, text []byte) bool {
+	header, rows, _ := bytes.Cut(text, []byte("\n"))
+	return tableName.MatchString(name) && passwordColumn.Match(header) && len(bytes.TrimSpace(rows)) > 0
 }
 
 // looksRandom reports whether a value has a run of at least length characters that mixes letters and digits.
