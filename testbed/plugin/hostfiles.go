@@ -101,61 +101,79 @@ func watchWorkingDirectory(d *results.Directory, experimentFile string, words []
 // file, the output of this command, and the hidden paths and documents that no source, no word of a command
 // and no entry of PATH names. It reads only so much, because each run repeats that.
 func stampWorkingDirectory(experimentFile string, words []string) hostview.Digests {
-	digests, budget := hostview.Digests{}, int64(32<<20)
+	s := stamper{digests: hostview.Digests{}, budget: 32 << 20, optional: map[string]fs.FileInfo{}}
+	s.sources = [][]byte{[]byte(strings.Join(words, " ")), []byte(os.Getenv("PATH"))}
 	experiment, _ := os.Stat(experimentFile) // SameFile is false for nil
 	stdout, _ := os.Stdout.Stat()
 	stderr, _ := os.Stderr.Stat()
-	add := func(name string, size int64) {
-		byContent := size <= budget
-		if digests[name] = stamp(name, byContent); byContent {
-			budget -= size
+	s.own = []fs.FileInfo{experiment, stdout, stderr}
+	s.walk(".")
+	for _, name := range slices.Sorted(maps.Keys(s.optional)) {
+		info := s.optional[name]
+		switch isNamed := slices.ContainsFunc(s.sources, func(text []byte) bool { return bytes.Contains(text, []byte(info.Name())) }); {
+		case isNamed && info.IsDir():
+			s.walk(name)
+		case isNamed:
+			s.add(name, info.Size())
 		}
 	}
-	sources := [][]byte{[]byte(strings.Join(words, " ")), []byte(os.Getenv("PATH"))}
-	optional := map[string]fs.DirEntry{} // the hidden paths and the documents
-	top := "."
-	visit := func(name string, entry fs.DirEntry, err error) error {
+	return s.digests
+}
+
+// stamper is the state of stampWorkingDirectory.
+type stamper struct {
+	digests  hostview.Digests
+	budget   int64                  // the bytes that may still be hashed
+	own      []fs.FileInfo          // the experiment file and the output of this command
+	sources  [][]byte               // the texts that may name an optional path
+	optional map[string]fs.FileInfo // the hidden paths and the documents
+}
+
+// walk stamps the files below top. In the working directory itself, it only notes the optional ones.
+func (s *stamper) walk(top string) {
+	_ = filepath.WalkDir(top, func(name string, entry fs.DirEntry, err error) error {
 		if err != nil || name == top {
 			return nil // a pod cannot read the directory either
 		}
-		hidden := strings.HasPrefix(entry.Name(), ".")
-		if entry.IsDir() && (entry.Name() == "__pycache__" || slices.Contains(versionControl, entry.Name()) || results.IsDirectory(name)) {
-			return fs.SkipDir
-		} else if entry.IsDir() && hidden {
-			optional[name] = entry
-			return fs.SkipDir
-		}
 		info, err := entry.Info()
-		if err != nil || !info.Mode().IsRegular() || len(digests) == project.MaxFiles {
-			return nil
-		}
+		hidden := strings.HasPrefix(entry.Name(), ".")
 		switch {
-		case os.SameFile(info, experiment) || os.SameFile(info, stdout) || os.SameFile(info, stderr):
+		case err != nil:
+		case entry.IsDir() && holdsNoProgram(name):
+			return fs.SkipDir
+		case entry.IsDir() && hidden:
+			s.optional[name] = info
+			return fs.SkipDir
+		case !info.Mode().IsRegular() || len(s.digests) == project.MaxFiles:
+		case slices.ContainsFunc(s.own, func(own fs.FileInfo) bool { return os.SameFile(info, own) }):
 		case top == "." && (hidden || isDocument(".", name)):
-			optional[name] = entry
+			s.optional[name] = info
 		default:
-			if info.Size() <= min(maxSource, budget) && !project.IsLibrary(name) {
-				if text, err := os.ReadFile(name); err == nil && isText(text) {
-					sources = append(sources, text)
-				}
-			}
-			add(name, info.Size())
+			s.addSource(name, info.Size())
 		}
 		return nil
+	})
+}
+
+func holdsNoProgram(dir string) bool {
+	return filepath.Base(dir) == "__pycache__" || slices.Contains(versionControl, filepath.Base(dir)) || results.IsDirectory(dir)
+}
+
+func (s *stamper) add(name string, size int64) {
+	byContent := size <= s.budget
+	if s.digests[name] = stamp(name, byContent); byContent {
+		s.budget -= size
 	}
-	_ = filepath.WalkDir(top, visit)
-	for _, name := range slices.Sorted(maps.Keys(optional)) {
-		info, err := optional[name].Info()
-		if err != nil || !slices.ContainsFunc(sources, func(text []byte) bool { return bytes.Contains(text, []byte(info.Name())) }) {
-			continue
-		}
-		if top = name; info.IsDir() {
-			_ = filepath.WalkDir(top, visit)
-		} else {
-			add(name, info.Size())
+}
+
+// addSource is add for a file that may name other files.
+func (s *stamper) addSource(name string, size int64) {
+	if size <= min(maxSource, s.budget) && !project.IsLibrary(name) {
+		if text, err := os.ReadFile(name); err == nil && isText(text) {
+			s.sources = append(s.sources, text)
 		}
 	}
-	return digests
+	s.add(name, size)
 }
 
 // stamp returns a digest of the content of a file, or of its size and time. It returns "" for a missing file.
