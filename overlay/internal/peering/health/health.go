@@ -56,7 +56,6 @@ type Config struct {
 	} // wgdev.Device
 	Prober interface {
 		Path(trust.GatewayID) (path.Path, bool)
-		Slow(trust.GatewayID) bool
 		ProbeCurrent(trust.GatewayID)
 		Active(id trust.GatewayID, rate float64)
 		Unanswered(trust.GatewayID)
@@ -226,7 +225,6 @@ func (m *Monitor) check(id trust.GatewayID, stats map[trust.ExchangeKey]wgdev.Pe
 		return
 	}
 	now := time.Now()
-	peerIsSlow := m.cfg.Prober.Slow(id)
 	m.mu.Lock()
 	s := m.sessions[id]
 	if s == nil || s.key != r.WireGuard {
@@ -240,7 +238,7 @@ func (m *Monitor) check(id trust.GatewayID, stats map[trust.ExchangeKey]wgdev.Pe
 	if m.cfg.Control.Overloaded() {
 		m.overloaded = now
 	}
-	if now.Sub(m.overloaded) < afterOverload || peerIsSlow { // the missing answers may wait in the queues of either end
+	if now.Sub(m.overloaded) < afterOverload || p.Slow { // the missing answers may wait in the queues of either end
 		s.restartTimers()
 	}
 	v := s.observe(st, now)

@@ -19,11 +19,13 @@ type livePeer struct {
 	reactions int
 }
 
-func (*livePeer) Path(trust.GatewayID) (path.Path, bool) { return path.Path{Alive: true}, true }
-func (p *livePeer) Slow(trust.GatewayID) bool            { return p.slow }
-func (p *livePeer) Suspect(trust.GatewayID)              { p.reactions++ }
-func (p *livePeer) Block(trust.GatewayID)                { p.reactions++ }
-func (p *livePeer) OnHandshakeFailure(trust.GatewayID)   { p.reactions++ }
+func (p *livePeer) Path(trust.GatewayID) (path.Path, bool) {
+	return path.Path{Alive: true, Slow: p.slow}, true
+}
+
+func (p *livePeer) Suspect(trust.GatewayID)            { p.reactions++ }
+func (p *livePeer) Block(trust.GatewayID)              { p.reactions++ }
+func (p *livePeer) OnHandshakeFailure(trust.GatewayID) { p.reactions++ }
 
 func TestMissingHandshakeOfASlowPeerCausesNoFurtherWork(t *testing.T) {
 	for _, slow := range []bool{false, true} {

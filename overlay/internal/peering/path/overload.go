@@ -4,7 +4,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/budget"
 )
 
@@ -77,14 +76,6 @@ func (r *rttRange) lateness() time.Duration {
 	return r.latest - min(r.lowest[0], r.lowest[1], minReplyTimeout)
 }
 
-// Slow reports whether the latest reply of a peer was so late that its other answers may wait in a queue too.
-func (p *Prober) Slow(id trust.GatewayID) bool {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	pe := p.peers[id]
-	return pe != nil && pe.path != nil && pe.path.recent.lateness() > toleratedSpread
-}
-
 // margin returns how much longer than usual a reply of an overloaded peer may take.
 func (a *address) margin() time.Duration {
 	spread := max(a.recent.spread(), a.peer.prober.slowPeers.delay(time.Now()))
@@ -106,7 +97,14 @@ func (a *address) waitedOutOutage(probe *pendingProbe, now time.Time) bool {
 	if a.dead {
 		relapse = now.Sub(a.lastOutage[1]) < rttPeriod
 	}
-	return a.validated && a.wasDeadAt(probe.sent) && !relapse && now.Sub(probe.sent) > 2*max(a.rtt, toleratedSpread)
+	return a.wasDeadAt(probe.sent) && !relapse && now.Sub(probe.sent) > 2*max(a.rtt, toleratedSpread)
+}
+
+// inheritOutage gives a new address the outage and the RTT of the selected path, if its first reply has waited out that outage.
+func (a *address) inheritOutage(probe *pendingProbe, now time.Time) {
+	if path := a.peer.path; !a.validated && path != nil && path.dead && path.waitedOutOutage(probe, now) {
+		a.dead, a.lastReply, a.rtt = true, path.lastReply, path.rtt
+	}
 }
 
 // slowPeers has the last late replies of three different peers, the oldest first. If several peers are overloaded, as when

@@ -1,6 +1,7 @@
 package path
 
 import (
+	"net/netip"
 	"slices"
 	"testing"
 	"testing/synctest"
@@ -71,14 +72,7 @@ func TestFailureAfterAStallIsFoundInTime(t *testing.T) {
 	for stall, limit := range map[time.Duration]time.Duration{2500 * time.Millisecond: 25 * time.Second, 15 * time.Second: 9 * time.Second} {
 		inPair(t, func(n *network, a, b *host, _ func(func()) int) {
 			a.keepBusy()
-			a.prober.ProbeCurrent(b.id)
-			for left := stall; left > 0; left -= 100 * time.Millisecond { // All probes arrive at the end of the stall.
-				n.mu.Lock()
-				n.behind = left
-				n.mu.Unlock()
-				pass(100 * time.Millisecond)
-			}
-			pass(200 * time.Millisecond)
+			n.stall(stall, func() { a.prober.ProbeCurrent(b.id) })
 			if !a.path(b).Alive {
 				t.Fatalf("the path is dead after a stall of %v", stall)
 			}
@@ -86,6 +80,40 @@ func TestFailureAfterAStallIsFoundInTime(t *testing.T) {
 			until(t, limit, "its death", func() bool { return !a.path(b).Alive })
 		})
 	}
+}
+
+func TestFailureAfterAStallIsFoundInTimeAtANewAddress(t *testing.T) {
+	inPair(t, func(n *network, a, b *host, _ func(func()) int) {
+		a.keepBusy()
+		n.setDark("192.0.2.2", true)
+		until(t, 9*time.Second, "its death", func() bool { return !a.path(b).Alive })
+		moved := netip.MustParseAddrPort("192.0.2.2:51821")
+		n.mu.Lock()
+		delete(n.hosts, b.addrs[0])
+		n.hosts[moved] = b
+		n.mu.Unlock()
+		n.setDark("192.0.2.2", false)
+		n.stall(15*time.Second, func() { a.knows(b, moved.String()) })
+		if p := a.path(b); !p.Alive || p.Via != via.Named(moved) {
+			t.Fatalf("the path is %+v", p)
+		}
+		n.setDark("192.0.2.2", true)
+		until(t, 9*time.Second, "its second death", func() bool { return !a.path(b).Alive })
+	})
+}
+
+// stall holds back all probes from the call of begin on, so that they arrive together after d.
+func (n *network) stall(d time.Duration, begin func()) {
+	for left := d; left >= 0; left -= 100 * time.Millisecond {
+		n.mu.Lock()
+		n.behind = left
+		n.mu.Unlock()
+		if left == d {
+			begin()
+		}
+		pass(100 * time.Millisecond)
+	}
+	pass(100 * time.Millisecond)
 }
 
 func TestStalledPeerStaysUpWhileSeveralOthersAreSlow(t *testing.T) {
@@ -121,7 +149,7 @@ func TestPeerThatAnswersLateIsNotTakenForAFirewall(t *testing.T) {
 		a.prober.mu.Unlock()
 		n.setDelay("192.0.2.2", lossTimeout)
 		pass(time.Minute)
-		if !a.prober.Slow(b.id) {
+		if !a.path(b).Slow {
 			t.Error("the peer does not count as slow")
 		}
 		a.prober.Suspect(b.id)

@@ -318,6 +318,7 @@ func (p *Prober) Reply(from via.Path, id trust.GatewayID, challenge [16]byte, bo
 	}
 	p.recordReflexive(probe, observed, now)
 	pe.endRevalidation(probe)
+	probe.to.inheritOutage(probe, now)
 	p.reportDelay(probe, now)
 	pe.recordReply(probe, now)
 	callIfSet(p.cfg.Measured, probe.to.via, probe.to.rtt)

@@ -19,6 +19,8 @@ type Path struct {
 
 	// Watched says that a route fails over if the path is not steady.
 	Watched bool
+	// Slow says that the latest reply was so late that the peer's other answers may wait in a queue too.
+	Slow bool
 	// IdleDown says that the path does not answer and that this is not urgent: the path is idle and not watched.
 	IdleDown bool
 	// Duplicate says that two machines with the peer's identity have answered recently. SeesDuplicate says that the
@@ -149,6 +151,7 @@ func (pe *peer) current() (Path, bool) {
 	}
 	heldDown := p.Alive && !p.Steady
 	p.Watched = pe.watch.requested || pe.watch.requestedWhileBusy || heldDown
+	p.Slow = a.recent.lateness() > toleratedSpread
 	p.IdleDown = !p.Alive && pe.unused(time.Now())
 	p.Duplicate = !pe.watch.duplicateUntil.IsZero()
 	p.SeesDuplicate = pe.watch.peerSeesDuplicate
