@@ -49,9 +49,7 @@ func (e events) RecordAccepted(r *record.Record, from peers.Source) {
 	if m.hooks.Accepted != nil {
 		m.hooks.Accepted(r)
 	}
-	isNewPeer := false
 	if m.leaves.IsPeer(r) {
-		isNewPeer = !m.peers.Knows(r.ID)
 		m.peers.Set(r)
 	}
 	if r.Leaf() { // the record of a leaf is neither stored nor gossiped
@@ -66,11 +64,7 @@ func (e events) RecordAccepted(r *record.Record, from peers.Source) {
 	if r.Chain.Certificate.Gateway == m.self.Certificate().Gateway { // another machine may have replaced this gateway
 		m.publisher.CheckMembership()
 	}
-	if isNewPeer && m.peers.Knows(r.ID) { // its first reply triggers a pass anyway
-		m.reconciler.TriggerLater()
-	} else {
-		m.reconciler.Trigger()
-	}
+	m.reconciler.Trigger() // until this pass, the packets for a new prefix follow the default route
 	if m.registry.ChangesMembership(r) {
 		m.saver.Dirty.Fire() // the change must survive a crash
 	} else {

@@ -32,8 +32,8 @@ const (
 	// samplePause is the interval at which a gateway samples its own findings. Its record changes only after two successive
 	// samples agree.
 	samplePause = 5 * time.Second
-	// idleSampleFactor lengthens the interval for an idle or overloaded gateway, because a sample builds the whole status.
-	idleSampleFactor = 12
+	// idleSamplePause is the interval for an idle or overloaded gateway. It is long because a sample builds the whole status.
+	idleSamplePause = time.Minute
 	// answerAge is how long this gateway reuses its own findings, which bounds the work that peers can cause.
 	answerAge = time.Second
 	// cacheAge is how long Warned reuses the answer of a peer.
@@ -149,13 +149,12 @@ func (s *Service) Run(ctx context.Context) error {
 // sampleAge returns for how long a sample counts. settled says that no change of the flag is pending, and that the findings
 // which the components report themselves have not changed.
 func (s *Service) sampleAge(settled bool) time.Duration {
-	pause := s.cfg.Activity.IdlePause() // grows with the mesh, as the cost of a sample does
 	_, idle := s.cfg.Activity.Idle()
 	switch {
 	case idle && settled, s.cfg.Activity.Slack() > 0:
-		return idleSampleFactor * pause
+		return idleSamplePause
 	case settled:
-		return pause - samplePause
+		return s.cfg.Activity.IdlePause() - samplePause // grows with the mesh, as the cost of a sample does
 	}
 	return 0
 }

@@ -44,7 +44,8 @@ func TestFindingsAreRefusedOutsideTheOrganisation(t *testing.T) {
 func TestIdleGatewaySamplesRarelyUntilAComponentWarns(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := peerstest.New()
-		s := New(Config{Report: l.Report, Activity: loop.NewActivity(nil, nil), Registry: l.Registry, Changed: func() {}})
+		large := loop.NewActivity(nil, func() int { return 200 })
+		s := New(Config{Report: l.Report, Activity: large, Registry: l.Registry, Changed: func() {}})
 		var samples atomic.Int64
 		s.SetSource(func() []finding.Finding {
 			samples.Add(1)
