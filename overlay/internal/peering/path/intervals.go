@@ -4,6 +4,8 @@ import (
 	"math/bits"
 	"slices"
 	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 )
 
 // These constants govern the probes to addresses that are or were validated. docs/decisions/0004-path-probes.md has
@@ -102,7 +104,7 @@ func (pe *peer) interval(a *address, now time.Time) time.Duration {
 
 // pathInterval returns the probe interval of a selected path that is neither idle, active nor watched.
 func (p *Prober) pathInterval() time.Duration {
-	return min(max(minPathInterval, time.Duration(p.gateways())*pathIntervalPerPeer), maxPathInterval)
+	return loop.PerGateway(p.gateways(), pathIntervalPerPeer, minPathInterval, maxPathInterval)
 }
 
 // deadInterval returns the probe interval of an address that has stopped answering.

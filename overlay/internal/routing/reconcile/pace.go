@@ -31,7 +31,7 @@ const (
 
 // deferral returns how long a change of TriggerLater waits in a mesh of some gateways.
 func deferral(gateways int) time.Duration {
-	return min(time.Duration(gateways)*deferralPerGateway, maxDeferral)
+	return loop.PerGateway(gateways, deferralPerGateway, 0, maxDeferral)
 }
 
 // pace is the rate limit of passes.
@@ -59,7 +59,7 @@ func (p *pace) wait(ctx context.Context, gateways int, slack time.Duration) {
 			pause = burstPause
 		}
 	}
-	slack = min(max(slack, slack*time.Duration(gateways)/slackGateways), maxSlackFactor*slack)
+	slack = loop.PerGateway(gateways, slack/slackGateways, slack, maxSlackFactor*slack)
 	select {
 	case <-ctx.Done():
 	case <-p.urgent:

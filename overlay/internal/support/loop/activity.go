@@ -96,13 +96,17 @@ func (a *Activity) meshSize() int {
 // Poll returns the pause of a loop that visits all gateways in each pass: about d in a small mesh, and longer in a large mesh.
 // Every join ends the idleness of all gateways, so these loops would otherwise cost more than the join itself.
 func (a *Activity) Poll(d time.Duration) time.Duration {
-	gateways := a.meshSize()
-	return Coarse(max(Scale(d, gateways), min(time.Duration(gateways)*pollPerGateway, IdleInterval)))
+	return Coarse(Stretch(d, a.meshSize()))
+}
+
+// Stretch is the pause of Poll without its rounding.
+func Stretch(d time.Duration, gateways int) time.Duration {
+	return PerGateway(gateways, pollPerGateway, Scale(d, gateways), IdleInterval)
 }
 
 // IdlePause returns the time between two passes of a loop on an idle gateway.
 func (a *Activity) IdlePause() time.Duration {
-	return min(max(IdleInterval, time.Duration(a.meshSize())*idlePerGateway), Upkeep)
+	return PerGateway(a.meshSize(), idlePerGateway, IdleInterval, Upkeep)
 }
 
 // Extend extends a short pause to a shared wake-up if the gateway is idle. It then also returns the

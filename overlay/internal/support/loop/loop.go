@@ -83,3 +83,8 @@ const scaleAbove = 200
 func Scale(d time.Duration, gateways int) time.Duration {
 	return max(d, d*time.Duration(gateways)/scaleAbove)
 }
+
+// PerGateway returns a time of each for every gateway of a mesh, but at least shortest and at most longest.
+func PerGateway(gateways int, each, shortest, longest time.Duration) time.Duration {
+	return max(shortest, min(time.Duration(gateways)*each, longest))
+}
