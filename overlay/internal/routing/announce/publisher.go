@@ -33,6 +33,11 @@ import (
 // publishDelay merges a burst of changes into one record, within the one record a second that peers accept.
 const publishDelay = time.Second
 
+// SlowPass is how long the publication of a new ACL waits for the pass that installs its rules. If the pass takes longer,
+// the gateway publishes the ACL early. The other gateways can then fetch the ACL meanwhile, and the issuer sees that this
+// gateway has accepted it. After a faster pass, the mesh has to spread only one record.
+const SlowPass = time.Second
+
 // Listener connects a Publisher to the components above it. overlay/core/wiring.go implements it.
 type Listener interface {
 	// Endpoints returns the underlay addresses at which peers may reach this gateway.
@@ -179,6 +184,7 @@ func (p *Publisher) Run(ctx context.Context) error {
 		case <-p.duplicateTimer():
 		}
 		for range 2 {
+			p.awaitPass(ctx)
 			pause := publishDelay
 			err := p.PublishIfChanged()
 			if err != nil {
@@ -189,6 +195,18 @@ func (p *Publisher) Run(ctx context.Context) error {
 			if !loop.Sleep(ctx, pause) {
 				return nil
 			}
+		}
+	}
+}
+
+// awaitPass waits for up to SlowPass while a new ACL is not in force. The reconciler calls Trigger after its pass.
+func (p *Publisher) awaitPass(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, SlowPass)
+	defer cancel()
+	for {
+		stamp, _ := p.cfg.Policies.Advertised()
+		if own := p.Own(); own == nil || own.Policy == stamp || p.cfg.Policies.Enforces(stamp) || !p.cfg.Stale.Wait(ctx) {
+			return
 		}
 	}
 }

@@ -24,15 +24,12 @@ import (
 // errRulesChanged makes apply start its pass again.
 var errRulesChanged = errors.New("the ACL has changed during the pass")
 
-// slowPass is how long the publication of a new ACL waits for the pass that installs its rules. If the pass takes longer,
-// the gateway publishes the ACL early. The other gateways can then fetch the ACL meanwhile, and the issuer sees that this
-// gateway has accepted it. After a faster pass, the gateway has to publish only one record.
-const slowPass = time.Second
-
 // PolicyChanged schedules an urgent pass, after which the gateway publishes its policy and its signer lists.
 func (c *Reconciler) PolicyChanged() {
 	c.unpublished.Store(true)
-	time.AfterFunc(slowPass, c.publishNewPolicy) // the wait includes an earlier pass that still runs
+	if !c.cfg.Policies.Enforces(c.cfg.Policies.Stamp()) {
+		c.cfg.Publisher.Trigger() // it waits for the pass, but only for announce.SlowPass
+	}
 	c.Trigger()
 	c.Expedite()
 }
@@ -53,13 +50,6 @@ func (c *Reconciler) apply(ctx context.Context) error {
 		if err := c.applyOnce(ctx); !errors.Is(err, errRulesChanged) {
 			return err
 		}
-	}
-}
-
-// publishNewPolicy triggers the publisher if no pass has installed the current ACL yet. See slowPass.
-func (c *Reconciler) publishNewPolicy() {
-	if !c.cfg.Policies.Enforces(c.cfg.Policies.Stamp()) {
-		c.cfg.Publisher.Trigger()
 	}
 }
 

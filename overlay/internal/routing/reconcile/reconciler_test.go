@@ -23,6 +23,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/via"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/path"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers/peerstest"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/announce"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/announce/announcetest"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/discovery"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
@@ -346,7 +347,7 @@ func TestPolicyIsPublishedWhileASlowPassInstallsIt(t *testing.T) {
 				t.Errorf("%s: the record has the policy %v and the capabilities %b", when, r.Policy, r.Capabilities)
 			}
 		}
-		const slow = slowPass + slowPass/4 // virtual, and between two checks of the publisher
+		const slow = announce.SlowPass + announce.SlowPass/4 // virtual, and between two checks of the publisher
 		offer("deny from any to any")
 		f.host.installed = func(router.State) {
 			f.host.installed = func(router.State) {}
@@ -361,6 +362,17 @@ func TestPolicyIsPublishedWhileASlowPassInstallsIt(t *testing.T) {
 		f.mustApply(t)
 		time.Sleep(time.Second)
 		wantRecord("after the passes", true)
+
+		time.Sleep(time.Minute)
+		before := publisher.Own()
+		offer("deny from any to any udp")
+		publisher.Trigger()
+		if time.Sleep(announce.SlowPass / 2); publisher.Own() != before {
+			t.Error("another change has published the ACL before its pass, so the mesh has to spread two records")
+		}
+		f.mustApply(t)
+		synctest.Wait()
+		wantRecord("after a fast pass", true)
 	})
 }
 
