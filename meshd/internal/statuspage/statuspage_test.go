@@ -195,6 +195,8 @@ func TestLargeMeshShowsWhatIsDownAndTheFilterFindsTheRest(t *testing.T) {
 		m.change(func() {
 			m.status.Peers[399].State, m.status.Peers[0].State = core.PeerUnreachable, core.PeerRevoked
 			m.status.Peers[299].Path, m.status.Peers[299].Relayed = netip.MustParseAddrPort("192.0.2.7:17946"), true
+			m.status.Peers[299].Relay, m.status.Peers[299].PathReason = "gw-hub", core.PathPinned
+			m.status.Routes[299].Why = "lowest priority"
 		})
 		v := p.view("", "")
 		if want := (counts{Peers: 399, Up: 398, Relayed: 1, Sites: 400, Routes: 400, MatchingPeers: 400, MatchingRoutes: 400}); v.Counts != want {
@@ -216,6 +218,10 @@ func TestLargeMeshShowsWhatIsDownAndTheFilterFindsTheRest(t *testing.T) {
 			"filter=192.0.2.7:17946": "gw-0000 gw-0300",
 			"filter=relayed":         "gw-0000 gw-0300",
 			"filter=unreachable":     "gw-0000 gw-0400",
+			"filter=gw-hub":          "gw-0000 gw-0300",
+			"filter=pinned":          "gw-0000 gw-0300",
+			"filter=certificate":     "gw-0000 gw-0001",
+			"filter=priority":        "gw-0000 10.1.44.0/24",
 		} {
 			var got []string
 			v := mustView(t, p, query)

@@ -96,7 +96,7 @@ func (p *Page) view(text, peerID string) view {
 		History:  p.history.samples(peerID),
 	}
 	v.Events = slices.DeleteFunc(p.history.recentEvents(), func(e core.Event) bool {
-		return !f.matches([]netip.Prefix{e.Prefix}, e.Path, e.Gateway, e.Site, string(e.Kind), e.Text)
+		return !f.matches([]netip.Prefix{e.Prefix}, e.Path, e.Gateway, e.Site, e.Relay, string(e.Kind), e.Text)
 	})
 	v.Attachments = slices.DeleteFunc(slices.Clone(s.Attachments), func(a attach.Status) bool {
 		return !f.matches(a.Prefixes, a.Peer, a.Name, a.Mode, string(a.State), a.LastError)
@@ -155,7 +155,8 @@ func selectGateways(s ctl.Status, f filter) (out []gateway, matching int) {
 	}
 	for i, p := range s.Peers {
 		prefixes := append(slices.Clip(routed[p.Site]), prefixOf(p.Overlay))
-		if !f.matches(prefixes, p.Path, p.Gateway, p.Site, p.Organisation, stateText(p), p.Software) {
+		texts := []string{p.Gateway, p.Site, p.Organisation, stateText(p), p.Relay, string(p.PathReason), p.Trouble(s.Time), p.Software}
+		if !f.matches(prefixes, p.Path, texts...) {
 			continue
 		}
 		switch {
@@ -216,7 +217,7 @@ func selectRoutes(s ctl.Status, f filter) (out []route, matching int) {
 			state = "up"
 		}
 		switch {
-		case !f.matches([]netip.Prefix{r.Prefix}, netip.AddrPort{}, r.Gateway, r.Site, r.Carrier, strings.Join(r.Standby, " "), state):
+		case !f.matches([]netip.Prefix{r.Prefix}, netip.AddrPort{}, r.Gateway, r.Site, r.Carrier, strings.Join(r.Standby, " "), r.Why, state):
 			continue
 		case state == "down":
 			down = append(down, route{RouteStatus: r, Down: true})
