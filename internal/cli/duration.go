@@ -9,8 +9,9 @@ import (
 	"github.com/planetmesh/planetmesh/internal/text/textfmt"
 )
 
-// acceptDays makes every duration flag of cmd and its subcommands take the syntax of textfmt.ParseDuration.
-func acceptDays(cmd *cobra.Command) {
+// AcceptDays makes every duration flag of cmd and its subcommands take the syntax of textfmt.ParseDuration,
+// and show its default in that syntax. Main calls it.
+func AcceptDays(cmd *cobra.Command) {
 	wrap := func(f *pflag.Flag) {
 		if f.Value.Type() != "duration" {
 			return
@@ -26,7 +27,7 @@ func acceptDays(cmd *cobra.Command) {
 	cmd.Flags().VisitAll(wrap)
 	cmd.PersistentFlags().VisitAll(wrap)
 	for _, sub := range cmd.Commands() {
-		acceptDays(sub)
+		AcceptDays(sub)
 	}
 }
 

@@ -123,7 +123,7 @@ func (o *output) failure() error {
 // records whether the command's code has failed. Any other error is from cobra, and becomes a usage error.
 func execute(ctx context.Context, root *cobra.Command) error {
 	requireSubcommand(root)
-	acceptDays(root)
+	AcceptDays(root)
 	acceptOutAndOutput(root)
 	root.SetUsageFunc(withPlainSwitches(withoutBareGroups(root.UsageFunc())))
 	commandFailed := false

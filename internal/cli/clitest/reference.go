@@ -10,12 +10,15 @@ import (
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
 )
 
 // Reference fails if file is not the Markdown command reference that the help texts of root generate.
 // With update it rewrites the file instead. The name of the calling test must contain "CommandReference".
 func Reference(t *testing.T, root *cobra.Command, file string, update bool) {
 	t.Helper()
+	cli.AcceptDays(root) // the page shows the defaults as --help does
 	Generated(t, file, reference(root), update)
 }
 

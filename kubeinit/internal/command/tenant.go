@@ -107,7 +107,6 @@ After --ttl the kubeconfig expires and the tenant's pods are stopped. Its other 
 		},
 	}
 	addGrantFlags(cmd, &g)
-	cmd.Flag("ttl").DefValue = "30d" // the help would otherwise show the default in hours
 	if err := errors.Join(cmd.MarkFlagRequired("cpu"), cmd.MarkFlagRequired("memory")); err != nil {
 		panic(err) // the flags are defined above
 	}
