@@ -32,6 +32,10 @@ var queries = map[string]string{
 	"cannot ping":              "troubleshooting/",
 	"upgrade":                  "upgrading/",
 	"uninstall":                "install/",
+
+	// These two have failed in a trial of the site.
+	"allow port":      "policy/",
+	"getting started": "tutorial/",
 }
 
 func TestSearchHasTheGuideAmongItsFirstThreeHits(t *testing.T) {
