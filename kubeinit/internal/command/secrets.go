@@ -23,7 +23,8 @@ func newSecretsRotate() *cobra.Command {
 		Long: `Rotate gives the API servers a new key, rewrites every Secret with it, and removes the old key. Each stage starts
 when all API servers have loaded the previous one; they reload once a minute. An interrupted rotation resumes when it
 is run again. Older etcd snapshots need the old key: keep ` + "/etc/kubernetes/kubeinit/encryption.yaml" + ` with them.`,
-		Args: cobra.NoArgs,
+		Example: "  kubeinit secrets rotate -f cluster.yaml",
+		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return cluster.RotateSecrets(cmd.Context(), console(cmd), o)
 		},
