@@ -76,6 +76,7 @@ func (m *Mesh) buildStreams(e events) (err error) {
 		Verify:    e.introduced,
 		Enrol:     e.enrolment,
 		Path:      e.streamPath,
+		RTT:       e.streamRTT,
 		Proven:    m.peers.IsLiveEndpoint,
 		Stopped:   e.peerStopped,
 		Refused:   e.streamRefused,

@@ -6,6 +6,7 @@ import (
 	"net"
 	"net/netip"
 	"slices"
+	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/link"
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/stream"
@@ -349,6 +350,12 @@ func (e events) streamRefused(id GatewayID) {
 func (e events) streamPath(id GatewayID) (via.Path, bool) {
 	p, ok := e.m.prober.Path(id)
 	return p.Via, ok
+}
+
+// streamRTT includes the slack, because the last probe of an idle peer may be older than this gateway's queue.
+func (e events) streamRTT(id GatewayID) time.Duration {
+	p, _ := e.m.prober.Path(id)
+	return max(p.LatestRTT, e.m.control.Slack())
 }
 
 func (e events) antiEntropyStream(_ context.Context, peer GatewayID, s stream.Stream) {

@@ -11,6 +11,7 @@ import (
 	"github.com/quic-go/quic-go"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 )
 
 // conn is a connection whose introduction was accepted.
@@ -26,6 +27,8 @@ type conn struct {
 
 	streams atomic.Int64 // the number of open streams, whichever side has opened them
 	watched atomic.Bool  // detectDeadPeer is running for the connection
+
+	unsampled unsampled // used only by endLivelocks
 }
 
 // peerConns holds the connections of one peer.
@@ -249,6 +252,10 @@ func (t *Transport) refuseStream(s *quic.Stream) {
 
 // openStream opens a stream of a type on a connection.
 func (t *Transport) openStream(ctx context.Context, c *conn, typ byte) (Stream, error) {
+	// After its first packets were lost, the stream would wait for the long backoff.
+	if left := t.filter.muted.left(addrPort(c.quicConn.RemoteAddr())); left > 0 && !loop.Sleep(ctx, left) {
+		return nil, ctx.Err()
+	}
 	ctx, cancel := context.WithTimeout(ctx, openTimeout)
 	defer cancel()
 	s, err := c.quicConn.OpenStreamSync(ctx)

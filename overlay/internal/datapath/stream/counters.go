@@ -17,6 +17,7 @@ const (
 	crossed
 	disconnected
 	silenced
+	muted
 	streamsOpened
 	streamsServed
 	enrolments
@@ -42,6 +43,7 @@ var eventNames = [numEvents]string{
 	crossed:             "crossed",              // own dials given up for the peer's dial at the same time
 	disconnected:        "disconnected",         // connections to peers that restarted, went away or were revoked
 	silenced:            "silenced",             // connections ended because the peer was silent while a stream waited
+	muted:               "muted",                // times that a connection was muted because it kept retransmitting
 	streamsOpened:       "streams_opened",       // streams opened to peers
 	streamsServed:       "streams_served",       // streams of peers that a handler served
 	enrolments:          "enrolments",           // enrolment requests that were answered

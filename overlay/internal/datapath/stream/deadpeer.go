@@ -63,7 +63,7 @@ func (t *Transport) detectDeadPeer(c *conn) {
 			baseline = stats
 			silent = 0
 			ackAllowance = 0
-		case silent >= max(silentFor, silentTrips*stats.SmoothedRTT):
+		case silent >= silentFor && silent >= silentTrips*t.roundTrip(c):
 			t.count.add(silenced)
 			t.drop(c.quicConn, codeClosed, "no answer")
 			return

@@ -5,8 +5,14 @@ import (
 	"net"
 	"net/netip"
 	"sync"
+	"sync/atomic"
 	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 )
+
+// longHeader is the bit of the first byte that marks the packets of a handshake.
+const longHeader = 0x80
 
 // packetFilter is the net.PacketConn that quic-go reads. It drops the packets that are not QUIC version 1, and limits
 // the rate of each source's Initial packets, which can open a connection. It converts addresses to *net.UDPAddr, the
@@ -17,12 +23,19 @@ type packetFilter struct {
 	count *counters
 	ids   *connIDs // recognises the connection IDs that this gateway has issued; if nil, every connection ID passes
 
+	// These fields serve livelock.go.
+	muted   muteList
+	sent    atomic.Uint64
+	hasSent loop.Trigger
+
 	mu      sync.Mutex             // guards dialled
 	dialled map[netip.AddrPort]int // the number of own dials in flight to each address
 }
 
 func newPacketFilter(conn net.PacketConn, perSource int, count *counters) *packetFilter {
-	return &packetFilter{conn: conn, rate: newLimiter(perSource), count: count, dialled: make(map[netip.AddrPort]int)}
+	return &packetFilter{
+		conn: conn, rate: newLimiter(perSource), count: count, hasSent: loop.NewTrigger(), dialled: make(map[netip.AddrPort]int),
+	}
 }
 
 // ReadFrom returns the next packet that may pass.
@@ -45,12 +58,12 @@ func (g *packetFilter) ReadFrom(b []byte) (int, net.Addr, error) {
 //	1FTTxxxx version[4] …   long header: F fixed bit, T type, 0 = Initial
 //	0Fxxxxxx …              short header: belongs to a connection that we have or had, or is dropped
 func (g *packetFilter) passes(b []byte, from netip.AddrPort) bool {
-	const long, fixed, typeBits = 0x80, 0x40, 0x30
+	const fixed, typeBits = 0x40, 0x30
 	if len(b) < 5 || b[0]&fixed == 0 {
 		g.count.add(refusedPacket)
 		return false
 	}
-	if b[0]&long == 0 {
+	if b[0]&longHeader == 0 {
 		if g.ids != nil && !g.ids.knows(b) {
 			g.count.add(refusedPacket)
 			return false
@@ -92,8 +105,19 @@ func (g *packetFilter) expects(addr netip.AddrPort) bool {
 	return g.dialled[addr] > 0
 }
 
-// WriteTo sends a packet of quic-go's.
-func (g *packetFilter) WriteTo(b []byte, addr net.Addr) (int, error) { return g.conn.WriteTo(b, addr) }
+// WriteTo sends a packet of quic-go's, unless its address is muted. A handshake ends the muting.
+func (g *packetFilter) WriteTo(b []byte, addr net.Addr) (int, error) {
+	if g.sent.Add(1)%searchEvery == 0 {
+		g.hasSent.Fire()
+	}
+	if to := addrPort(addr); g.muted.left(to) > 0 {
+		if b[0]&longHeader == 0 {
+			return len(b), nil
+		}
+		g.muted.remove(to)
+	}
+	return g.conn.WriteTo(b, addr)
+}
 
 // LocalAddr is the address of the packet connection.
 func (g *packetFilter) LocalAddr() net.Addr { return g.conn.LocalAddr() }

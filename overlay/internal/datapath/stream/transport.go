@@ -119,6 +119,8 @@ type Config struct {
 	Verify func(identity trust.IdentityKey, intro []byte, from via.Path) (trust.GatewayID, error)
 	// Path returns the validated path of a peer, for OpenStream. If Path is nil, no peer has a path.
 	Path func(peer trust.GatewayID) (via.Path, bool)
+	// RTT returns how long an answer of a peer may take at present, or 0. It may be nil.
+	RTT func(peer trust.GatewayID) time.Duration
 	// Proven reports whether an address was validated recently, so that a connection from it needs no Retry. If Proven
 	// is nil, every client gets a Retry.
 	Proven func(addr netip.AddrPort) bool
@@ -224,6 +226,7 @@ func (t *Transport) Run(ctx context.Context) error {
 	}
 	close(t.started)
 	ctx, cancel := context.WithCancel(ctx)
+	t.goTracked(func() { t.endLivelocks(ctx) })
 	err = t.acceptLoop(ctx, listener)
 	ended := ctx.Err() != nil // The caller has ended Run, so err is no failure.
 	cancel()
@@ -335,6 +338,7 @@ func (t *Transport) track(q *quic.Conn) bool {
 
 // drop closes a connection and forgets it.
 func (t *Transport) drop(q *quic.Conn, code quic.ApplicationErrorCode, reason string) {
+	t.filter.muted.remove(addrPort(q.RemoteAddr()))
 	_ = q.CloseWithError(code, reason) // never fails
 	t.mu.Lock()
 	delete(t.open, q)

@@ -11,6 +11,7 @@ import (
 type Path struct {
 	Via       via.Path
 	RTT       time.Duration // smoothed
+	LatestRTT time.Duration // of the last reply that has not waited out an outage
 	Validated time.Time     // time of the last reply
 	Loss      float64       // share of probes without reply, smoothed, 0 to 1
 	Alive     bool          // the path answers probes
@@ -143,6 +144,7 @@ func (pe *peer) current() (Path, bool) {
 	p := Path{
 		Via:       a.via,
 		RTT:       a.rtt,
+		LatestRTT: a.recent.latest,
 		Validated: a.lastReply,
 		Loss:      a.loss,
 		Alive:     a.alive(),
