@@ -10,6 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
 	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 	"github.com/planetmesh/planetmesh/overlay/core"
 )
@@ -123,14 +124,15 @@ func TestGatewayBehindAFullUplinkProbesNoMoreAndSaysWhy(t *testing.T) {
 		w.MustConverge(time.Minute)
 		time.Sleep(time.Minute) // virtual
 		g := w.Gateway(site)
-		sent := func(during func()) uint64 {
-			before := g.mesh.Status().Counters["link.probes_sent"]
+		sent := func(during func()) (probes, streams uint64) {
+			before := g.mesh.Status().Counters
 			during()
-			return g.mesh.Status().Counters["link.probes_sent"] - before
+			after := g.mesh.Status().Counters
+			return after["link.probes_sent"] - before["link.probes_sent"], after["link.stream_sent"] - before["link.stream_sent"]
 		}
-		calm := sent(func() { time.Sleep(window) }) // virtual
+		calm, _ := sent(func() { time.Sleep(window) }) // virtual
 		falseAlarms := alarms(t, w)
-		busy := sent(func() {
+		busy, _ := sent(func() {
 			const steps = 30
 			for step := range time.Duration(steps) { // The queue grows to 3 s.
 				for other := range w.Gateways() {
@@ -141,6 +143,19 @@ func TestGatewayBehindAFullUplinkProbesNoMoreAndSaysWhy(t *testing.T) {
 		})
 		if busy > calm*3/2 {
 			t.Errorf("the gateway has sent %d probes behind the queue, and %d before", busy, calm)
+		}
+		// The queue stays. Connections find their RTT, and it does not become the base delay of the paths.
+		time.Sleep(2 * window)           // virtual
+		const windows, streamRate = 4, 3 // A connection that retransmits for ever sends ten packets a second and more.
+		probes, streams := sent(func() { time.Sleep(windows * window) }) // virtual
+		if probes > windows*calm || streams > uint64(streamRate*windows*window/time.Second) {
+			t.Errorf("in %v behind the queue, the gateway has sent %d probes and %d packets of QUIC", windows*window, probes, streams)
+		}
+		mustSetPolicy(t, w, 1, window)
+		for _, f := range g.mesh.Diagnose(t.Context()).Findings {
+			if f.Check == check.PeerDown {
+				t.Errorf("the diagnosis blames the peers: %+v", f)
+			}
 		}
 		if n := falseAlarms.Load(); n > 0 {
 			t.Errorf("%d false alarms", n)

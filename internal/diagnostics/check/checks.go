@@ -331,9 +331,10 @@ var (
 		fix:   "Look for a firewall that drops WireGuard. A relay with `relayTLS` avoids that firewall.",
 	})
 	Overloaded = declare(peerSubject, Check{
-		name:  "overloaded",
-		cause: "The uplink or the CPU delays this gateway by more than half a second. The gateway sends less, and finds failures later.",
-		fix:   "Give meshd more CPU time, or [limit the rate](../queueing.md#fix-bufferbloat) to that of the uplink.",
+		name: "overloaded",
+		cause: "The uplink or the CPU delays this gateway by more than half a second. The gateway sends less, and finds failures later. " +
+			"A queue at the uplink shows only with at least three peers.",
+		fix: "Give meshd more CPU time, or [limit the rate](../queueing.md#fix-bufferbloat) to that of the uplink.",
 	})
 	UplinkDown = declare(peerSubject, Check{
 		name:  "uplink-down",

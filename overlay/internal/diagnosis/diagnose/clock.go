@@ -62,8 +62,12 @@ func (s *Service) clocks(ctx context.Context, up []*record.Record) (out Diagnosi
 			skewed = append(skewed, wrong(name, fmt.Sprintf("the clock of %s is %s that of this host", name, skewText(a.skew))))
 		}
 	}
+	isSlow := func(r *record.Record) bool {
+		p, _ := s.cfg.Prober.Path(r.ID)
+		return p.Slow
+	}
 	switch silent := failed[errNoAnswer.Error()]; {
-	case len(up) > 0 && len(silent) == len(up): // the prober needs some seconds to declare a path down
+	case len(up) > 0 && len(silent) == len(up) && !slices.ContainsFunc(up, isSlow): // the prober needs some seconds to declare a path down
 		out.add(finding.Finding{
 			Check: check.PeerDown, Cause: "no peer answers requests, although these count as up: " + list(silent),
 			Fix: "check the uplink, and that UDP passes in both directions; in a few seconds meshd doctor may know more",

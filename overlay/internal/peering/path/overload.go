@@ -62,19 +62,19 @@ func (r *rttRange) add(rtt time.Duration, now time.Time) (queued time.Duration, 
 	}
 	r.lowest[0] = min(r.lowest[0], rtt)
 	r.highest[0] = max(r.highest[0], rtt)
-	return rtt - min(r.lowest[0], r.lowest[1]), true
+	return r.lateness(), true
 }
+
+// base returns the base delay. No route takes longer than the usual timeout, so a lasting queue does not become the base.
+func (r *rttRange) base() time.Duration { return min(r.lowest[0], r.lowest[1], minReplyTimeout) }
 
 // spread returns by how much the slowest recent reply has exceeded the base delay.
 func (r *rttRange) spread() time.Duration {
-	return max(r.highest[0], r.highest[1]) - min(r.lowest[0], r.lowest[1])
+	return max(r.highest[0], r.highest[1]) - r.base()
 }
 
-// lateness returns by how much the latest reply has exceeded the base delay. A first reply has no base delay to compare
-// with, so the usual timeout stands in.
-func (r *rttRange) lateness() time.Duration {
-	return r.latest - min(r.lowest[0], r.lowest[1], minReplyTimeout)
-}
+// lateness returns by how much the latest reply has exceeded the base delay.
+func (r *rttRange) lateness() time.Duration { return r.latest - r.base() }
 
 // margin returns how much longer than usual a reply of an overloaded peer may take.
 func (a *address) margin() time.Duration {

@@ -25,6 +25,8 @@ const (
 	maxOneWayPause = time.Minute
 	// probeGrace is how late a peer's probe may be. A peer repeats a lost probe within that time.
 	probeGrace = 5 * time.Second
+	// slowGrace is added for a slow peer, which probes less often and waits longer for its replies.
+	slowGrace = 45 * time.Second
 )
 
 // backoff schedules the introductions to one peer that sends no probes.
@@ -49,12 +51,12 @@ func (i *Introducer) RunOneWay(ctx context.Context) error {
 func (i *Introducer) oneWayDue(now time.Time) (out []via.Path) {
 	slack := i.cfg.Control.Slack()
 	for _, r := range i.cfg.Registry.All() {
-		probesOverdue := now.Sub(i.cfg.Port.LastProbed(r.ID)) >= i.cfg.Prober.Interval(r.ID)+probeGrace+slack
+		overdue := now.Sub(i.cfg.Port.LastProbed(r.ID).Add(i.cfg.Prober.Interval(r.ID) + probeGrace + slack))
 		var to path.Path
-		if probesOverdue {
+		if overdue >= 0 {
 			to, _ = i.cfg.Prober.Path(r.ID) // Without a path, Alive is false.
 		}
-		isOneWay := probesOverdue && to.Alive
+		isOneWay := to.Alive && (!to.Slow || overdue >= slowGrace)
 		switch next := i.oneWay[r.ID]; {
 		case !isOneWay: // The peer sends probes, or is down altogether.
 			delete(i.oneWay, r.ID)
