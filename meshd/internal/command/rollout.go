@@ -96,7 +96,8 @@ func (t *target) awaitRollout(pending func(ctl.Status, core.Policy) []string) (d
 			return err
 		}
 		return cli.Hint(fmt.Errorf("the change is signed, but these running gateways have not accepted it: %s", strings.Join(running, ", ")),
-			"meshd doctor --all shows why; if these gateways have policySigners, and after a takeover, set on each: policySigners: ["+t.Self.ID+"]")
+			"a gateway behind a full uplink may follow later, as meshd policy show tells; otherwise meshd doctor --all shows why. "+
+				"Only if it refuses the signer, as after a takeover, set there: policySigners: ["+t.Self.ID+"]")
 	})
 	return down, err
 }

@@ -9,6 +9,7 @@ import (
 // operations are the counters of overlay.Status that count normal work, by component. Every other counter is exported as
 // a drop, a refusal or an error, so a new counter of that kind needs no change here.
 var operations = map[string][]string{
+	"budget":       {"deferred", "decreases"},
 	"datapath":     {"offload_refused"},
 	"enrol":        {"forwarded", "judged"},
 	"entropy":      {"exchanges"},
