@@ -189,8 +189,8 @@ type Config struct {
 	// Shaping limits the rate at which this gateway sends.
 	Shaping Shaping
 
-	// Relaying limits what this gateway relays between other gateways. It relays only if its
-	// certificate permits that, see TicketRequest.Relay.
+	// Relaying limits what this gateway relays between other gateways. A reachable gateway relays for its own
+	// organisation, and for others only with the role, see TicketRequest.Relay.
 	Relaying Relaying
 	// Paths pin or forbid direct and relayed paths to peers; none means the best path to each.
 	Paths []PathRule
