@@ -9,11 +9,11 @@ metadata: {name: election}
 spec:
   images: {tools: root}
   warmUp: 1s # the members elect their first leader
-  duration: 92s
+  duration: 182s
   parameters:
     timeout_ms: [400, 800]
   events:
-    - {at: 2s, period: 3s, until: 90s, action: kill, metric: leader, for: 2s, timeTo: leader}
+    - {at: 2s, period: 3s, until: 180s, action: kill, metric: leader, for: 2s, timeTo: leader}
   plot:
     y: time_to_leader_ms
     predictions: {time_to_leader_ms: model_ms}

@@ -153,7 +153,7 @@ func (l lab) election(ctx context.Context, name string) error {
 }
 
 // minElections leaves room for a few kills that come before the previous election has ended.
-const minElections = 27
+const minElections = 54
 
 // transfer compares the time of the last client with size × clients ÷ goodput.
 func (l lab) transfer(ctx context.Context, name string) error {
