@@ -145,8 +145,10 @@ func TestGatewayBehindAFullUplinkProbesNoMoreAndSaysWhy(t *testing.T) {
 			t.Errorf("the gateway has sent %d probes behind the queue, and %d before", busy, calm)
 		}
 		// The queue stays. Connections find their RTT, and it does not become the base delay of the paths.
-		time.Sleep(2 * window)           // virtual
-		const windows, streamRate = 4, 3 // A connection that retransmits for ever sends ten packets a second and more.
+		time.Sleep(2 * window) // virtual
+
+		// A connection that retransmits for ever sends ten packets a second and more.
+		const windows, streamRate = 4, 3
 		probes, streams := sent(func() { time.Sleep(windows * window) }) // virtual
 		if probes > windows*calm || streams > uint64(streamRate*windows*window/time.Second) {
 			t.Errorf("in %v behind the queue, the gateway has sent %d probes and %d packets of QUIC", windows*window, probes, streams)
