@@ -701,7 +701,7 @@ suites:
 
   - name: e2e-studies
     tier: heavy
-    help: etcd, a file server and Serf against predictions, and sabotaged runs, on both back ends (TESTFLAGS='-only REGEXP'); root, an idle machine, 50 minutes
+    help: etcd, a file server and Serf against predictions, and sabotaged runs, on both back ends (TESTFLAGS='-only REGEXP'); root, an idle machine, 55 minutes
     about: kubeinit/kubectl-planet kubeinit/planet-agent lab/demo/testbed lab/demo/studies examples/studies/...
     needs: busybox etcd ip nft serf
     builds: native
@@ -712,7 +712,7 @@ suites:
 
   - name: e2e-testbed-studies
     tier: manual
-    help: e2e-studies and e2e-testbed on one cluster; root, an idle machine, 55 minutes
+    help: e2e-studies and e2e-testbed on one cluster; root, an idle machine, an hour
     combines: e2e-testbed e2e-studies
     needs: busybox etcd ip nft serf
     builds: native
