@@ -62,6 +62,19 @@ func TestWholeMeshFollowsAGatewayWhoseAddressChanges(t *testing.T) {
 	}
 }
 
+// A gateway that has moved may send a record before that record has its new address.
+func TestNewCandidatesDoNotInterruptTheCheckOfANewAddress(t *testing.T) {
+	inPair(t, func(_ *network, a, b *host, _ func(func()) int) {
+		b.knows(a)
+		pass(10 * time.Second)
+		b.moves("203.0.113.9:51820")
+		b.prober.Moved()
+		pass(8 * time.Millisecond) // The check is in flight.
+		a.knows(b, "192.0.2.2:51820")
+		a.reaches(b, 600*time.Millisecond)
+	})
+}
+
 // A recording of a probe is a valid probe. Sent again from elsewhere it costs two
 // probes a second at most, and the path stays where it is, even if the attacker
 // passes on the challenge and the answer, and is faster.
