@@ -19,8 +19,8 @@ func (h *host) moves(to string) {
 	h.net.hosts[h.addrs[0]] = h
 }
 
-// reaches waits until h sends to where other is, and returns how long that took.
-func (h *host) reaches(other *host, limit time.Duration) time.Duration {
+// reaches waits until h sends to where other is.
+func (h *host) reaches(other *host, limit time.Duration) {
 	h.net.t.Helper()
 	start := time.Now()
 	for p := h.path(other); p.Via.Name() != other.addrs[0] || !p.Alive; p = h.path(other) {
@@ -29,7 +29,6 @@ func (h *host) reaches(other *host, limit time.Duration) time.Duration {
 		}
 		pass(10 * time.Millisecond)
 	}
-	return time.Since(start)
 }
 
 // Nobody but the probes says that the address has changed, and nothing else is sent.
