@@ -1,7 +1,6 @@
 package path
 
 import (
-	"net/netip"
 	"slices"
 	"testing"
 	"testing/synctest"
@@ -87,14 +86,10 @@ func TestFailureAfterAStallIsFoundInTimeAtANewAddress(t *testing.T) {
 		a.keepBusy()
 		n.setDark("192.0.2.2", true)
 		until(t, 9*time.Second, "its death", func() bool { return !a.path(b).Alive })
-		moved := netip.MustParseAddrPort("192.0.2.2:51821")
-		n.mu.Lock()
-		delete(n.hosts, b.addrs[0])
-		n.hosts[moved] = b
-		n.mu.Unlock()
+		b.moves("192.0.2.2:51821")
 		n.setDark("192.0.2.2", false)
-		n.stall(15*time.Second, func() { a.knows(b, moved.String()) })
-		if p := a.path(b); !p.Alive || p.Via != via.Named(moved) {
+		n.stall(15*time.Second, func() { a.knows(b) })
+		if p := a.path(b); !p.Alive || p.Via != via.Named(b.addrs[0]) {
 			t.Fatalf("the path is %+v", p)
 		}
 		n.setDark("192.0.2.2", true)
