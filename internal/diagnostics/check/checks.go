@@ -333,7 +333,7 @@ var (
 	Overloaded = declare(peerSubject, Check{
 		name: "overloaded",
 		cause: "The uplink or the CPU delays this gateway by more than half a second. The gateway sends less, and finds failures later. " +
-			"A queue at the uplink shows only with at least three peers.",
+			"With fewer than three peers, the queue may be at their end instead.",
 		fix: "Give meshd more CPU time, or [limit the rate](../queueing.md#fix-bufferbloat) to that of the uplink.",
 	})
 	UplinkDown = declare(peerSubject, Check{

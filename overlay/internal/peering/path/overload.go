@@ -21,6 +21,8 @@ const (
 	// minStall is how late a round must be to extend the timeouts that have expired meanwhile, by at most maxStallGrace.
 	minStall      = 50 * time.Millisecond
 	maxStallGrace = time.Second
+	// longStall is a stall after which the socket may hold a backlog of more than maxStallGrace.
+	longStall = 3 * time.Second
 
 	// spreadFactor and maxSpreadMargin extend the last timeout of a burst to a peer whose recent RTTs differ widely.
 	spreadFactor    = 3
@@ -152,8 +154,20 @@ func (p *Prober) reportDelay(probe *pendingProbe, now time.Time) {
 		p.slowPeers.add(lateReply{probe.peer, late, now})
 	}
 	if ok && probe.to.relay == nil {
-		p.cfg.Control.Queued(probe.peer.id, queued)
+		p.cfg.Control.Queued(probe.peer.id, queued, p.directPeers(budget.MinPeers))
 	}
+}
+
+// directPeers counts the peers that answer on a direct path, up to limit.
+func (p *Prober) directPeers(limit int) (count int) {
+	for _, pe := range p.peers {
+		if a := pe.path; a != nil && a.alive() && a.relay == nil {
+			if count++; count == limit {
+				break
+			}
+		}
+	}
+	return count
 }
 
 // measureLateness reports to the budget how late the timer of Run has fired, and returns that time.
@@ -163,6 +177,9 @@ func (p *Prober) measureLateness(now time.Time) time.Duration {
 	}
 	late := now.Sub(p.nextRound)
 	p.cfg.Control.Late(late)
+	if late >= longStall {
+		p.cfg.Control.Stalled()
+	}
 	return late
 }
 

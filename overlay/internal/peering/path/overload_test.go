@@ -8,6 +8,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/via"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/budget"
 )
 
 // inPair runs f with a gateway, its peer, and a function that counts the gateway's probes during another function.
@@ -94,6 +95,24 @@ func TestFailureAfterAStallIsFoundInTimeAtANewAddress(t *testing.T) {
 		}
 		n.setDark("192.0.2.2", true)
 		until(t, 9*time.Second, "its second death", func() bool { return !a.path(b).Alive })
+	})
+}
+
+func TestPeerStaysUpWhileTheBacklogOfAFrozenProcessIsRead(t *testing.T) {
+	inPair(t, func(n *network, a, b *host, _ func(func()) int) {
+		n.stall(2*time.Second, func() {
+			a.prober.mu.Lock()
+			a.prober.cfg.Control = budget.New()
+			a.prober.nextRound = time.Now().Add(-time.Minute) // Virtual time has no late timers.
+			a.prober.mu.Unlock()
+			a.prober.Moved()
+		})
+		if slices.ContainsFunc(a.changed(), func(c change) bool { return !c.path.Alive }) {
+			t.Error("the peer was reported down")
+		}
+		n.setDark("192.0.2.2", true)
+		a.prober.Moved()
+		until(t, 30*time.Second, "its death", func() bool { return !a.path(b).Alive })
 	})
 }
 

@@ -53,6 +53,8 @@ const (
 	// slackFactor and maxSlack give Slack. The delay is a minimum, so single replies take much longer.
 	slackFactor = 3
 	maxSlack    = 4 * time.Second
+	// maxPeak gives maxSlack. A higher peak would only fade for longer.
+	maxPeak = target + maxSlack/slackFactor
 )
 
 // Budget is a token bucket whose rate follows the delay: the rate halves during congestion, and otherwise grows linearly.
@@ -127,13 +129,20 @@ func (b *Budget) refillLocked(now time.Time) {
 }
 
 // Queued reports by how much the reply of a peer has taken longer than the recent minimum on its path.
-func (b *Budget) Queued(peer trust.GatewayID, d time.Duration) {
-	b.observe(func(now time.Time) { b.queue.add(peer, d, now) })
+// peers is how many peers have a direct path. The caller need not count beyond MinPeers.
+func (b *Budget) Queued(peer trust.GatewayID, d time.Duration, peers int) {
+	b.observe(func(now time.Time) { b.queue.add(peer, d, peers, now) })
 }
 
 // Late reports by how much a timer has fired after its time.
 func (b *Budget) Late(d time.Duration) {
 	b.observe(func(now time.Time) { b.timers.add(d, now) })
+}
+
+// Stalled reports that the process has not run for seconds. Replies then wait behind all that the socket has received
+// meanwhile, so the slack starts at its maximum. The rate stays.
+func (b *Budget) Stalled() {
+	b.observe(func(now time.Time) { b.peak.add(maxPeak, now) })
 }
 
 // observe adds a sample, and decreases the rate if the gateway is congested.
@@ -147,8 +156,8 @@ func (b *Budget) observe(add func(now time.Time)) {
 	b.refillLocked(now)
 	add(now)
 	delay := b.delayLocked(now)
-	b.peak.add(min(delay, target+maxSlack/slackFactor), now) // a higher peak would only fade for longer
-	if delay > overload {
+	b.peak.add(min(delay, maxPeak), now)
+	if max(delay, b.queue.at(now)) > overload {
 		b.overloaded.Fire()
 	}
 	if delay > target && now.Sub(b.decreased) >= decreaseInterval {
@@ -160,7 +169,11 @@ func (b *Budget) observe(add func(now time.Time)) {
 	}
 }
 
+// delayLocked returns the delay that is certainly this gateway's own. One or two slow peers must not slow it down.
 func (b *Budget) delayLocked(now time.Time) time.Duration {
+	if !b.queue.own {
+		return b.timers.at(now)
+	}
 	return max(b.queue.at(now), b.timers.at(now))
 }
 
@@ -177,13 +190,6 @@ func (b *Budget) Slack() time.Duration {
 
 // Overloaded reports whether the recent delay was so long that a missing answer says nothing about a peer or a firewall.
 func (b *Budget) Overloaded() bool { return b.Slack() > slackFactor*(overload-target) }
-
-// overloadedNow is Overloaded without the memory of a peak.
-func (b *Budget) overloadedNow() bool {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.delayLocked(time.Now()) > overload
-}
 
 // Counters returns how often work had to wait, and how often the rate was decreased. The names are stable.
 func (b *Budget) Counters() map[string]uint64 {

@@ -15,7 +15,7 @@ const tick = 10 * time.Millisecond
 func replies(b *Budget, d time.Duration, delays ...time.Duration) {
 	for i := range int(d / (10 * tick)) {
 		peer := i % len(delays)
-		b.Queued(trust.GatewayID{byte(peer)}, delays[peer])
+		b.Queued(trust.GatewayID{byte(peer)}, delays[peer], len(delays))
 		time.Sleep(10 * tick) // virtual
 	}
 }
@@ -83,7 +83,7 @@ func TestTrafficFollowsTheLine(t *testing.T) {
 				queued -= drained
 				delay := time.Duration(queued / line * float64(time.Second))
 				if i%10 == 0 {
-					b.Queued(trust.GatewayID{byte(i / 10 % minPeers)}, delay)
+					b.Queued(trust.GatewayID{byte(i / 10 % MinPeers)}, delay, MinPeers)
 				}
 				if i > int(settle/tick) {
 					longest = max(longest, delay)

@@ -24,34 +24,40 @@ func (e estimate) at(now time.Time) time.Duration {
 	return e.delay
 }
 
-// An interval of queueDelay ends when it has lasted minInterval, and has the samples of minPeers peers.
+// An interval of queueDelay ends when it has lasted minInterval, and has the samples of MinPeers peers, or of all peers.
 const (
 	minInterval = 500 * time.Millisecond
-	minPeers    = 3
+	// MinPeers is how many peers must share a delay, so that it counts as this gateway's own.
+	MinPeers = 3
 )
 
 // queueDelay estimates the queue that the paths to all peers share, which is at this gateway's uplink or CPU. As in
 // CoDel (RFC 8289), the estimate is the lowest sample of an interval. One fast reply therefore outweighs all slow peers.
 type queueDelay struct {
 	estimate
+	own bool // the estimate has the samples of MinPeers peers
 
 	began  time.Time
 	lowest time.Duration
-	peers  []trust.GatewayID // up to minPeers peers with a sample in this interval; empty between two intervals
+	peers  []trust.GatewayID // up to MinPeers peers with a sample in this interval; empty between two intervals
 }
 
-func (q *queueDelay) add(peer trust.GatewayID, d time.Duration, now time.Time) {
+func (q *queueDelay) add(peer trust.GatewayID, d time.Duration, peers int, now time.Time) {
 	if len(q.peers) == 0 {
 		q.began = now
 		q.lowest = d
 	}
 	q.lowest = min(q.lowest, d)
-	if len(q.peers) < minPeers && !slices.Contains(q.peers, peer) {
+	if len(q.peers) < MinPeers && !slices.Contains(q.peers, peer) {
 		q.peers = append(q.peers, peer)
 	}
-	if len(q.peers) == minPeers && now.Sub(q.began) >= minInterval {
+	switch last := q.at(now); {
+	case len(q.peers) >= min(peers, MinPeers) && now.Sub(q.began) >= minInterval:
 		q.estimate = estimate{q.lowest, now}
+		q.own = len(q.peers) == MinPeers
 		q.peers = q.peers[:0]
+	case last > overload && q.lowest > overload: // In a small mesh, an interval outlasts estimateLifetime.
+		q.measured = now
 	}
 }
 
