@@ -121,6 +121,7 @@ func (m *Mesh) buildMembership(e events) (err error) {
 		Self:    m.self,
 		Report:  m.report,
 		Streams: m.streams,
+		RTT:     e.streamRTT,
 		Handler: peerapi.EphemeralFilter{
 			Next:     e,
 			Self:     m.self.ID,

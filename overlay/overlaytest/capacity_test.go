@@ -175,6 +175,74 @@ func TestGatewayBehindAFullUplinkProbesNoMoreAndSaysWhy(t *testing.T) {
 	})
 }
 
+// behindFullUplink runs f in a mesh in which all replies of one gateway have taken 3 s for two minutes.
+func behindFullUplink(t *testing.T, gateways int, f func(t *testing.T, w *World, slow *Gateway)) {
+	t.Helper()
+	synctest.Test(t, func(t *testing.T) {
+		const site = 1
+		w := NewWorld(t, WorldOptions{Gateways: gateways, Carrier: Model, Network: wide})
+		defer w.Close()
+		w.StartAll()
+		w.MustConverge(time.Minute)
+		for step := range time.Duration(120) {
+			for other := range w.Gateways() {
+				w.SetLink(site, other, Link{Delay: wide.Delay + min(step*300*time.Millisecond, 3*time.Second)})
+			}
+			time.Sleep(time.Second) // virtual
+		}
+		f(t, w, w.Gateway(site))
+	})
+}
+
+func TestFullUplinkCausesAWarningInASmallMesh(t *testing.T) {
+	t.Parallel()
+	for _, gateways := range []int{2, 3, 4} {
+		behindFullUplink(t, gateways, func(t *testing.T, w *World, slow *Gateway) {
+			for second := range 60 {
+				for _, g := range w.Gateways() {
+					// Two gateways cannot tell at which end the queue is.
+					if got, want := hasWarning(g, "overloaded"), g == slow || gateways == 2; got != want {
+						t.Fatalf("%s of %d warns of an overload after %d s: %v", g.Name, gateways, second, got)
+					}
+				}
+				time.Sleep(time.Second) // virtual
+			}
+		})
+	}
+}
+
+func TestGatewayBehindAFullUplinkRenewsItsCertificate(t *testing.T) {
+	t.Parallel()
+	behindFullUplink(t, 4, func(t *testing.T, w *World, slow *Gateway) {
+		end := slow.mesh.Status().Self.NotAfter
+		for _, g := range w.Gateways() {
+			g.SetClock(time.Until(end) * 9 / 10)
+		}
+		testwait.Within(t, 5*time.Minute, "the renewal", func() bool { return slow.mesh.Status().Self.NotAfter.After(end) })
+	})
+}
+
+func TestSlowFetchOfTheACLDoesNotDelayTheDenial(t *testing.T) {
+	t.Parallel()
+	behindFullUplink(t, 4, func(t *testing.T, w *World, slow *Gateway) {
+		mustSetPolicy(t, w, 1, time.Minute)
+		for other := range w.Gateways() {
+			w.SetLink(slow.Index, other, Link{Delay: 15 * time.Second})
+		}
+		if err := w.Gateway(0).mesh.Trust().SetPolicy("deny from any to any tcp 2\n"); err != nil {
+			t.Fatal(err)
+		}
+		testwait.Within(t, 12*time.Second, "the denial", func() bool { return hasWarning(slow, "are denied") })
+		for other := range w.Gateways() {
+			w.ResetLink(slow.Index, other)
+		}
+		time.Sleep(time.Minute) // virtual
+		if hasWarning(slow, "are denied") {
+			t.Error("the denial outlasts the queue")
+		}
+	})
+}
+
 func TestCapacityDelaysAndDropsDatagrams(t *testing.T) {
 	const datagrams, size = 20, 1000 - underlayHeaders
 	narrow := Capacity{Rate: 10_000, Buffer: 950 * time.Millisecond}

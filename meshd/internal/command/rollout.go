@@ -20,6 +20,9 @@ import (
 const (
 	// rolloutWait is how long a running gateway may take to show a change in its record.
 	rolloutWait = 15 * time.Second
+	// rolloutTrips is how many round trips are added to that. Behind a full uplink, a gateway needs a connection, the change
+	// and its acknowledgement, and loses packets in each step.
+	rolloutTrips = 40
 	// installWait is how long a gateway that has accepted a policy may take to install the rules. A small router needs
 	// many seconds for thousands of rules.
 	installWait = 2 * time.Minute
@@ -85,10 +88,33 @@ func answering(s ctl.Status, names []string) []string {
 	}))
 }
 
-// awaitRollout polls the policy for up to rolloutWait, until pending returns no gateway. It returns the gateways that
-// lack the policy and are down.
+// rolloutLimit returns how long the slowest running gateway may take to show a change.
+func rolloutLimit(s ctl.Status) time.Duration {
+	var slowest time.Duration
+	for _, peer := range s.Peers {
+		if peer.State == core.PeerUp && peer.Organisation == s.Self.Organisation {
+			slowest = max(slowest, peer.RTT)
+		}
+	}
+	return min(rolloutWait+rolloutTrips*slowest, installWait)
+}
+
+// awaitGateways is await for a change that other gateways must show. Its limit follows their RTTs.
+func (t *target) awaitGateways(check func(ctl.Status) error) error {
+	for began, limit := time.Now(), rolloutWait; ; {
+		err := t.await(limit-time.Since(began), func(s ctl.Status) error {
+			limit = rolloutLimit(s)
+			return check(s)
+		})
+		if err == nil || t.cmd.Context().Err() != nil || time.Since(began) >= limit {
+			return err
+		}
+	}
+}
+
+// awaitRollout polls the policy until pending returns no gateway. It returns the gateways that lack the policy and are down.
 func (t *target) awaitRollout(pending func(ctl.Status, core.Policy) []string) (down []string, _ error) {
-	err := t.await(rolloutWait, func(s ctl.Status) error {
+	err := t.awaitGateways(func(s ctl.Status) error {
 		p, err := ctl.Policy.Do(t.cmd.Context(), t.client, ctl.None{})
 		down = p.Down
 		running := pending(s, p)

@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
@@ -13,14 +14,14 @@ import (
 )
 
 // serveIssuer serves the control socket of an issuer that signs everything and reports a policy, and returns its run directory.
-func serveIssuer(t *testing.T, p core.Policy) string {
+func serveIssuer(t *testing.T, rtt time.Duration, policy func() core.Policy) string {
 	var s ctl.Status
 	s.Self.Issuer = true
-	s.Peers = []core.PeerStatus{{Gateway: "gw-lima", State: core.PeerUp}}
+	s.Peers = []core.PeerStatus{{Gateway: "gw-lima", State: core.PeerUp, RTT: rtt}}
 	var plan core.FilePlan
 	plan.Signs = true
-	answers := map[string]any{"GET /v1/status": s, "GET /v1/policy": p, "POST /v1/file": plan}
 	return serveSocket(t, func(w http.ResponseWriter, r *http.Request) {
+		answers := map[string]any{"GET /v1/status": s, "GET /v1/policy": policy(), "POST /v1/file": plan}
 		_ = json.NewEncoder(w).Encode(answers[r.Method+" "+r.URL.Path]) // the command reports a broken answer
 	})
 }
@@ -33,11 +34,13 @@ func TestNewRulesFailWhileARunningGatewaySkipsThem(t *testing.T) {
 	for name, tt := range map[string]struct {
 		policy core.Policy
 		want   string
+		slow   bool // the gateway has an RTT of 3 s, and accepts the policy only after rolloutWait
 	}{
-		"enforced": {core.Policy{}, ""},
-		"no ACL":   {core.Policy{Unenforced: lima}, "connections that the rules deny pass there: gw-lima"},
-		"refused":  {core.Policy{Differing: lima}, "these running gateways have not accepted it: gw-lima"},
-		"down":     {core.Policy{Differing: lima, Down: lima}, ""},
+		"enforced": {core.Policy{}, "", false},
+		"no ACL":   {core.Policy{Unenforced: lima}, "connections that the rules deny pass there: gw-lima", false},
+		"refused":  {core.Policy{Differing: lima}, "these running gateways have not accepted it: gw-lima", false},
+		"down":     {core.Policy{Differing: lima, Down: lima}, "", false},
+		"slow":     {core.Policy{Differing: lima}, "", true},
 	} {
 		for command, input := range map[string]string{
 			"policy set": rule,
@@ -46,8 +49,18 @@ func TestNewRulesFailWhileARunningGatewaySkipsThem(t *testing.T) {
 		} {
 			t.Run(name+", "+command, func(t *testing.T) {
 				t.Parallel()
+				began, rtt := time.Now(), time.Millisecond
+				if tt.slow {
+					rtt = 3 * time.Second
+				}
+				run := serveIssuer(t, rtt, func() core.Policy {
+					if tt.slow && time.Since(began) > rolloutWait+2*time.Second {
+						return core.Policy{}
+					}
+					return tt.policy
+				})
 				root := newRoot()
-				root.SetArgs(append(strings.Fields(command), "-", "--yes", "--run", serveIssuer(t, tt.policy)))
+				root.SetArgs(append(strings.Fields(command), "-", "--yes", "--run", run))
 				root.SetIn(strings.NewReader(input))
 				root.SetOut(io.Discard)
 				root.SetErr(io.Discard)

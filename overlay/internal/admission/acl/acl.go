@@ -71,6 +71,7 @@ type Service struct {
 	cfg      Config
 	trigger  loop.Trigger                   // wakes Run
 	compared map[trust.GatewayID]comparison // the state at the last fetch of each peer's signer lists; only Run uses the map
+	denying  bool                           // the gateway lacks the current policy; only failClosed uses it
 
 	lagging  lagging
 	changes  changes

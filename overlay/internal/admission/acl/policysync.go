@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/diagnostics/check"
@@ -44,7 +45,6 @@ func (s *Service) NoteRecord(r *record.Record) {
 // Run fetches the signer lists and the ACL from peers whose records advertise newer versions, until ctx ends.
 // Each pass also updates the warnings about the ACL. Without a trigger, the passes follow with exponential backoff.
 func (s *Service) Run(ctx context.Context) error {
-	denying := false // the gateway denies all new connections, because it lacks the current policy
 	triggered := time.Now()
 	for backoff := time.Second; ; {
 		select {
@@ -56,6 +56,7 @@ func (s *Service) Run(ctx context.Context) error {
 		case <-time.After(backoff):
 			backoff = min(2*backoff, loop.Upkeep)
 		}
+		stop := s.failClosedMeanwhile(ctx)
 		s.syncSigners(ctx)
 		err := s.updatePolicy(ctx)
 		// The gateway must fail closed when policydb.Transit ends. Until then, a failed fetch does not raise the backoff.
@@ -69,20 +70,45 @@ func (s *Service) Run(ctx context.Context) error {
 		s.warnOfSigners()
 		s.changes.trigger.Fire() // a fetched policy ends a trial
 		s.cfg.Report.WarnIf(check.LocalRules, "a rule in acl has no effect", s.checkLocal())
-		missing := s.cfg.Policies.Missing()
-		warning := missing
-		if s.cfg.Policies.Current().Raw == nil && time.Since(s.changes.started) < firstFetch {
-			warning = nil
+		s.reportRollbacks(ctx)
+		stop()
+		if s.failClosed() {
 			backoff = time.Second
 		}
-		s.cfg.Report.WarnIf(check.PolicyMissing, "all new connections from the mesh are denied until this gateway has the current policy "+
-			"(bring back a gateway that has it, or run meshd policy set on an issuer that this gateway accepts)", warning)
-		if mustDeny := missing != nil; mustDeny != denying {
-			denying = mustDeny
-			s.cfg.Reconciler.Trigger()
-		}
-		s.reportRollbacks(ctx)
 		loop.Sleep(ctx, syncPause)
+	}
+}
+
+// failClosed makes the rules and the warning follow whether this gateway lacks the current policy. It reports whether
+// the warning still waits for firstFetch. Calls must not overlap.
+func (s *Service) failClosed() (postponed bool) {
+	missing := s.cfg.Policies.Missing()
+	warning := missing
+	postponed = s.cfg.Policies.Current().Raw == nil && time.Since(s.changes.started) < firstFetch
+	if postponed {
+		warning = nil
+	}
+	s.cfg.Report.WarnIf(check.PolicyMissing, "all new connections from the mesh are denied until this gateway has the current policy "+
+		"(bring back a gateway that has it, or run meshd policy set on an issuer that this gateway accepts)", warning)
+	if mustDeny := missing != nil; mustDeny != s.denying {
+		s.denying = mustDeny
+		s.cfg.Reconciler.Trigger()
+	}
+	return postponed
+}
+
+// failClosedMeanwhile calls failClosed every second until stop is called, because a request to a slow peer outlasts policydb.Transit.
+func (s *Service) failClosedMeanwhile(ctx context.Context) (stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		for loop.Sleep(ctx, time.Second) {
+			s.failClosed()
+		}
+	})
+	return func() {
+		cancel()
+		wg.Wait()
 	}
 }
 
@@ -132,7 +158,7 @@ func (s *Service) updatePolicy(ctx context.Context) (err error) {
 
 // fetch asks a peer for its policy, and puts that policy into effect. A policy that is refused is counted and reported.
 func (s *Service) fetch(ctx context.Context, from *record.Record) error {
-	ctx, cancel := context.WithTimeout(ctx, 5*peerapi.Timeout)
+	ctx, cancel := context.WithTimeout(ctx, s.cfg.API.TimeoutFor(5*peerapi.Timeout, from.ID))
 	defer cancel()
 	name := from.Chain.Certificate.Gateway
 	resp, err := s.cfg.API.Ask(ctx, from.ID, peerapi.Request{Op: peerapi.OpPolicy})

@@ -14,7 +14,7 @@ import (
 func (s *Service) reportRollbacks(ctx context.Context) {
 	earlier := slices.DeleteFunc(s.cfg.Registry.RolledBack(), func(r *record.Record) bool { return !s.cfg.Peers.Alive(r.ID) })
 	request := func(i int) peerapi.Request { return peerapi.Request{Op: peerapi.OpRollback, Object: earlier[i].Raw} }
-	for i, result := range s.cfg.API.AskAll(ctx, peerapi.Timeout, earlier, request) {
+	for i, result := range s.cfg.API.AskAll(ctx, s.cfg.API.TimeoutForAll(peerapi.Timeout, earlier), earlier, request) {
 		if result.Err == nil || peerapi.IsUnknownOp(result.Err) {
 			s.cfg.Registry.RollbackReported(earlier[i].ID)
 		}

@@ -60,7 +60,7 @@ func (s *Service) syncSigners(ctx context.Context) {
 // fetchSigners fetches the signer lists of a peer page by page, and offers them to the registry.
 // It reports whether the peer has answered every request, even if the registry has refused a list.
 func (s *Service) fetchSigners(ctx context.Context, from *record.Record) bool {
-	ctx, cancel := context.WithTimeout(ctx, 2*peerapi.Timeout)
+	ctx, cancel := context.WithTimeout(ctx, s.cfg.API.TimeoutFor(2*peerapi.Timeout, from.ID))
 	defer cancel()
 	req := peerapi.Request{Op: peerapi.OpSigners}
 	for range maxSignerPages {

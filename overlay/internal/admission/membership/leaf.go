@@ -23,7 +23,7 @@ func (s *Service) renewLeaf(ctx context.Context) error {
 	err = errors.New("no gateway that serves leaves answers")
 	homes := slices.DeleteFunc(s.registry.HomesFor(s.self.Chain()), func(r *record.Record) bool { return !s.peers.Alive(r.ID) })
 	for _, r := range homes[:min(len(homes), record.MaxHomes)] {
-		asking, cancel := context.WithTimeout(ctx, 3*peerapi.Timeout)
+		asking, cancel := context.WithTimeout(ctx, s.api.TimeoutFor(3*peerapi.Timeout, r.ID))
 		var resp peerapi.Response
 		resp, err = s.api.Ask(asking, r.ID, peerapi.Request{Op: peerapi.OpRenewExpired, Object: request})
 		cancel()

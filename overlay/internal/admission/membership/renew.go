@@ -138,7 +138,7 @@ func (s *Service) renewAt(ctx context.Context, issuer trust.GatewayID) error {
 
 // fetchChain requests a certificate chain from an issuer. The caller must verify the chain.
 func (s *Service) fetchChain(ctx context.Context, issuer trust.GatewayID, req peerapi.Request) (trust.Chain, error) {
-	ctx, cancel := context.WithTimeout(ctx, peerapi.Timeout)
+	ctx, cancel := context.WithTimeout(ctx, s.api.TimeoutFor(peerapi.Timeout, issuer))
 	defer cancel()
 	resp, err := s.api.Ask(ctx, issuer, req)
 	delegation, badDelegation := base64.StdEncoding.DecodeString(resp.Delegation)

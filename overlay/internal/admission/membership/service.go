@@ -240,7 +240,7 @@ func (s *Service) Run(ctx context.Context) error {
 			backoff = loop.Upkeep // no renewal needs an early retry
 		}
 		s.collectTombstones(ctx)
-		hasAllLedgers := s.pullLedgers(ctx)
+		hasAllLedgers := s.pullLedgersWithin(ctx, s.api.TimeoutForAll(peerapi.Timeout, s.registry.Issuers()))
 		s.expireLeases(hasAllLedgers)
 		if s.retryLedger.Swap(false) {
 			backoff = min(backoff, loop.Retry)

@@ -202,7 +202,7 @@ func (s *Service) attach(ctx context.Context, r *record.Record) error {
 // fails. The first response makes the gateway a home gateway.
 func (s *Service) watchHome(ctx context.Context, r *record.Record) error {
 	for since := uint64(0); ; {
-		asking, cancel := context.WithTimeout(ctx, watchHold+2*peerapi.Timeout)
+		asking, cancel := context.WithTimeout(ctx, s.cfg.API.TimeoutFor(watchHold+2*peerapi.Timeout, r.ID))
 		resp, err := s.cfg.API.Ask(asking, r.ID, peerapi.Request{Op: peerapi.OpWatch, Since: since})
 		cancel()
 		if err != nil {
@@ -280,7 +280,7 @@ func (s *Service) runRegistration(ctx context.Context) {
 		homes := s.Homes()
 		records := s.cfg.Registry.Find(func(r *record.Record) bool { return slices.Contains(homes, r.ID) })
 		request := peerapi.Same(peerapi.Request{Op: peerapi.OpRegister, Object: s.cfg.Publisher.Own().Raw})
-		results := s.cfg.API.AskAll(ctx, 2*peerapi.Timeout, records, request)
+		results := s.cfg.API.AskAll(ctx, s.cfg.API.TimeoutForAll(2*peerapi.Timeout, records), records, request)
 		if slices.ContainsFunc(results, func(r peerapi.Result) bool { return r.Err != nil }) {
 			loop.Sleep(ctx, time.Second)
 			s.wakeRegistration.Fire()

@@ -240,7 +240,7 @@ func (s *Service) ask(ctx context.Context, t target) (found []*record.Record) {
 	answered := false
 	defer func() { s.lookupFailed.Store(!answered && ctx.Err() == nil) }()
 	for _, id := range servers[:min(len(servers), askedGateways)] {
-		asking, cancel := context.WithTimeout(ctx, 2*peerapi.Timeout)
+		asking, cancel := context.WithTimeout(ctx, s.cfg.API.TimeoutFor(2*peerapi.Timeout, id))
 		resp, err := s.cfg.API.Ask(asking, id, peerapi.Request{Op: peerapi.OpConnect, Host: t.host, Hosts: t.except})
 		answered = answered || err == nil
 		cancel()

@@ -20,10 +20,6 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
 )
 
-// Timeout is how long a peer has to answer an ordinary request. In the matrix of the paths between all gateways
-// (package measure), the row of a slower peer shows as unknown.
-const Timeout = 2 * time.Second
-
 const (
 	version    = 1
 	maxRequest = 64 << 10
@@ -48,6 +44,8 @@ type Config struct {
 	Report  *telemetry.Reporter
 	Streams Streams
 	Handler Handler
+	// RTT returns how long an answer of a peer may take at present, or 0. It may be nil.
+	RTT func(peer trust.GatewayID) time.Duration
 }
 
 // API is both the client and the server. Safe for concurrent use.
@@ -145,7 +143,8 @@ func Same(req Request) func(int) Request { return func(int) Request { return req
 
 // Serve answers one request of an authenticated peer. The caller closes conn.
 func (a *API) Serve(ctx context.Context, from trust.GatewayID, conn net.Conn) {
-	_ = conn.SetDeadline(time.Now().Add(2 * Timeout))
+	timeout := a.TimeoutFor(2*Timeout, from)
+	_ = conn.SetDeadline(time.Now().Add(timeout))
 	b, err := wire.ReadFrame(conn, maxRequest)
 	if err != nil {
 		a.cfg.Report.Count("api.refused")
@@ -159,7 +158,7 @@ func (a *API) Serve(ctx context.Context, from trust.GatewayID, conn net.Conn) {
 	} else if err := a.Handle(ctx, from, req, &resp); err != nil {
 		resp = Response{V: version, Error: err.Error()}
 	}
-	_ = conn.SetDeadline(time.Now().Add(2 * Timeout)) // A handler such as that of OpMeasure outlasts the first deadline.
+	_ = conn.SetDeadline(time.Now().Add(timeout)) // A handler such as that of OpMeasure outlasts the first deadline.
 	if b, err = json.Marshal(resp); err == nil {
 		err = wire.WriteFrame(conn, b)
 	}

@@ -69,7 +69,8 @@ func (b *Broadcaster) RunAcknowledgements(ctx context.Context) error {
 		if r == nil {
 			continue
 		}
-		results := b.cfg.API.AskAll(ctx, ackTimeout, b.liveIssuers(), peerapi.Same(peerapi.Request{Op: peerapi.OpAcknowledge, Object: r.Raw}))
+		issuers, request := b.liveIssuers(), peerapi.Request{Op: peerapi.OpAcknowledge, Object: r.Raw}
+		results := b.cfg.API.AskAll(ctx, b.cfg.API.TimeoutForAll(ackTimeout, issuers), issuers, peerapi.Same(request))
 		waitsForGossip := slices.ContainsFunc(results, func(result peerapi.Result) bool { return peerapi.IsUnknownOp(result.Err) })
 		if current, ok := b.cfg.Registry.Get(r.ID); ok && (len(results) == 0 || waitsForGossip) {
 			b.SendRecord(current)
