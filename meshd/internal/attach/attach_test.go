@@ -533,8 +533,9 @@ func TestSpoofedPacketOfARouterShowsInItsStatus(t *testing.T) {
 	if diff := cmp.Diff(packet4("192.168.30.5", "192.168.20.1"), got); diff != "" {
 		t.Errorf("first packet that passed (-want +got):\n%s", diff)
 	}
+	testwait.True(t, "the packet is counted", func() bool { return w.status("r30").RxPackets > 0 }) // only after the write
 	s := w.status("r30")
-	if s.Dropped[DropSource] != 1 || s.RxPackets < 1 {
+	if s.Dropped[DropSource] != 1 {
 		t.Errorf("status %+v, want one packet dropped for its source", s)
 	}
 	b, err := json.Marshal(s)
