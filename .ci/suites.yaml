@@ -51,8 +51,10 @@ prelude: |
   # packages_with prints the packages outside the laboratories that have a test whose name begins with a pattern of grep.
   packages_with() { grep -rl --include='*_test.go' --exclude-dir=lab "^func \($1\)" . | xargs dirname | sort -u; }
 
-  # By default, a program with the race detector sleeps for a second when it exits.
-  use_race_detector() { export CGO_ENABLED=1 GORACE=atexit_sleep_ms=0; }
+  # By default, a program with the race detector sleeps for a second when it exits. Without GOEXPERIMENT, the detector
+  # misses the allocations of the packages in ci_race, and reports races on reused memory
+  # (sizeSpecializedMallocEnabled in cmd/compile/internal/ssagen/ssa.go).
+  use_race_detector() { export CGO_ENABLED=1 GORACE=atexit_sleep_ms=0 GOEXPERIMENT=nosizespecializedmalloc; }
   # The race detector makes the arithmetic of handshakes, signatures and key derivation several times slower. CI therefore
   # does not instrument these outside packages, which start no goroutine. The suite race instruments every package.
   ci_race=(-race)
