@@ -186,8 +186,10 @@ func (f *forwarder) receive(s *linkChange) bool {
 		if !whole {
 			continue // longer than the interface carries
 		}
-		age := wall - stamp
-		if stamp == 0 || age < 0 || age > time.Second { // the wall clock was set
+		// The wall clock may have been set. The limit keeps the order of the arrivals after a long stall, because a frame
+		// that arrives before its predecessor would find the queue full.
+		age := min(max(0, wall-stamp), time.Second)
+		if stamp == 0 {
 			age = 0
 		}
 		if p := f.path(s.at(now-age), data); p.Link.MTU == 0 || len(data)-ethernetHeader <= p.Link.MTU {
