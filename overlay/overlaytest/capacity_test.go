@@ -112,6 +112,16 @@ func TestMeshOfSlowAndNarrowSitesConverges(t *testing.T) {
 	}
 }
 
+// fillUplink lets the queue at a site's uplink grow to 3 s within ten seconds, and returns after d.
+func fillUplink(w *World, site int, d time.Duration) {
+	for step := range d / time.Second {
+		for other := range w.Gateways() {
+			w.SetLink(site, other, Link{Delay: wide.Delay + min(step*300*time.Millisecond, 3*time.Second)})
+		}
+		time.Sleep(time.Second) // virtual
+	}
+}
+
 // The hosts of a site fill its uplink with other traffic, so that every reply takes seconds.
 func TestGatewayBehindAFullUplinkProbesNoMoreAndSaysWhy(t *testing.T) {
 	testwait.Slow(t)
@@ -132,15 +142,7 @@ func TestGatewayBehindAFullUplinkProbesNoMoreAndSaysWhy(t *testing.T) {
 		}
 		calm, _ := sent(func() { time.Sleep(window) }) // virtual
 		falseAlarms := alarms(t, w)
-		busy, _ := sent(func() {
-			const steps = 30
-			for step := range time.Duration(steps) { // The queue grows to 3 s.
-				for other := range w.Gateways() {
-					w.SetLink(site, other, Link{Delay: wide.Delay + min(step*300*time.Millisecond, 3*time.Second)})
-				}
-				time.Sleep(window / steps) // virtual
-			}
-		})
+		busy, _ := sent(func() { fillUplink(w, site, window) })
 		if busy > calm*3/2 {
 			t.Errorf("the gateway has sent %d probes behind the queue, and %d before", busy, calm)
 		}
@@ -175,7 +177,7 @@ func TestGatewayBehindAFullUplinkProbesNoMoreAndSaysWhy(t *testing.T) {
 	})
 }
 
-// behindFullUplink runs f in a mesh in which all replies of one gateway have taken 3 s for two minutes.
+// behindFullUplink runs f in a mesh in which the uplink of one gateway has been full for two minutes.
 func behindFullUplink(t *testing.T, gateways int, f func(t *testing.T, w *World, slow *Gateway)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
@@ -184,12 +186,7 @@ func behindFullUplink(t *testing.T, gateways int, f func(t *testing.T, w *World,
 		defer w.Close()
 		w.StartAll()
 		w.MustConverge(time.Minute)
-		for step := range time.Duration(120) {
-			for other := range w.Gateways() {
-				w.SetLink(site, other, Link{Delay: wide.Delay + min(step*300*time.Millisecond, 3*time.Second)})
-			}
-			time.Sleep(time.Second) // virtual
-		}
+		fillUplink(w, site, 2*time.Minute)
 		f(t, w, w.Gateway(site))
 	})
 }
