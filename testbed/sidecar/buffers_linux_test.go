@@ -110,6 +110,7 @@ func TestEachSampleOfADrawnProgramIsCountedOrReportedAsLost(t *testing.T) {
 		{script: opens + `for (1..shift) { print F "a,1\n"; $_ % 41 or F->flush }; warn "up"; sleep 600' $n`, lossy: true, few: true},
 		{script: opens + `for (1..shift) { print F "a,1\nb,1\nc,1\n"; F->flush }; warn "up"; sleep 600' $n`},
 		{script: opens + `print F "a,1\n" for 1..shift; sleep 4; kill HUP => $$' $n; echo up; sleep 600`, lossy: true, few: true, killsOwn: true},
+		{script: talks + " | { sleep 2; exec awk '{print}'; }" + toFile, lossy: true, few: true}, // awk reads its libraries late
 	} {
 		t.Run(fmt.Sprint(i), func(t *testing.T) {
 			t.Parallel()

@@ -64,6 +64,12 @@ func (p process) stopped() bool { return p.status("State") == "T" }
 // isWorking reports whether the process computes, or waits for a CPU or a disk.
 func (p process) isWorking() bool { return slices.Contains([]string{"R", "D"}, p.status("State")) }
 
+// awaitsInput reports whether the process sleeps in a read of a pipe, or in one of the calls that wait for descriptors.
+func (p process) awaitsInput() bool {
+	function := string(readPolled(p.path("wchan")))
+	return slices.ContainsFunc([]string{"pipe_", "poll", "select"}, func(part string) bool { return strings.Contains(function, part) })
+}
+
 // catches reports whether the process has a handler for a signal.
 func (p process) catches(sig unix.Signal) bool {
 	mask, _ := strconv.ParseUint(p.status("SigCgt"), 16, 64)

@@ -43,11 +43,14 @@ type writer struct {
 	last          *flow // at the previous look
 	blocks, lines int   // how often its pipeline has got only full buffers between two looks, and how often something else
 	unanswered    int   // how often it has written between two looks, while the next command has read nothing
-	hasFed        bool  // the next command has read something since the first look
+	hasFed        bool  // the next command has read something since it first waited for input
 }
 
 // flow counts the bytes that a process has written, that the next command of its pipeline has read, and that the log has.
-type flow struct{ written, read, logged int64 }
+type flow struct {
+	written, read, logged int64
+	isReading             bool // the next command has waited for input; before that, it may have read only its own libraries
+}
 
 // survey is a look at the processes of the program.
 type survey struct {
@@ -201,7 +204,7 @@ func (v volumes) sampleRounds() (size, rounds int64) {
 // flushesPipeline reports whether a process writes line by line to the next command of its pipeline. No counter has the
 // pipe alone: the writer may also log, and the reader also reads files. So a single look proves nothing.
 func (s *supervisor) flushesPipeline(p, next process) bool {
-	w, now := s.writer(p), flow{written: p.ioCount("wchar"), read: next.ioCount("rchar")}
+	w, now := s.writer(p), flow{isReading: next.awaitsInput(), written: p.ioCount("wchar"), read: next.ioCount("rchar")}
 	if log, err := os.Stat(s.runPath(s.container + ".log")); err == nil {
 		now.logged = log.Size()
 	}
@@ -224,17 +227,18 @@ func (s *supervisor) flushesPipeline(p, next process) bool {
 func (w *writer) count(now flow) {
 	last := cmp.Or(w.last, &now)
 	w.last = &now
+	now.isReading = now.isReading || last.isReading
 	written, read, logged := now.written-last.written, now.read-last.read, now.logged-last.logged
 	isBuffers := func(size int64) bool { return size > 0 && size%smallestBuffer == 0 }
 	switch {
 	case isBuffers(written) || isBuffers(written-logged) || isBuffers(read):
 		w.blocks++
-	case written > 0 && read > 0:
-		w.lines++
-	case written > 0:
+	case written > 0 && read == 0:
 		w.unanswered++
+	case written > 0 && last.isReading:
+		w.lines++
 	}
-	w.hasFed = w.hasFed || read > 0
+	w.hasFed = w.hasFed || read > 0 && last.isReading
 }
 
 // writer returns the entry of a process in s.writers, and creates a missing entry.
