@@ -159,11 +159,16 @@ func (c content) sharedComment(chain string) string {
 	return ""
 }
 
-// baseChains returns the declarations of the base chains. Their order matters, because chains may have the same priority.
-func (c content) baseChains() (all []string) {
-	for _, described := range c {
-		if described.chain.Hooknum != nil {
-			all = append(all, declaration(described.chain))
+// tiedChains returns the declarations of the base chains that share their hook and priority with another chain of the table.
+// The order in which they were created decides which of them runs first.
+func (c content) tiedChains() (all []string) {
+	for i, described := range c {
+		own := described.chain
+		ties := func(other chainContent) bool {
+			return other.chain.Hooknum != nil && *other.chain.Hooknum == *own.Hooknum && *other.chain.Priority == *own.Priority
+		}
+		if own.Hooknum != nil && (slices.ContainsFunc(c[:i], ties) || slices.ContainsFunc(c[i+1:], ties)) {
+			all = append(all, declaration(own))
 		}
 	}
 	return all
@@ -188,10 +193,11 @@ func (c tableChange) isEmpty() bool { return len(c.created)+len(c.flushed)+len(c
 // changeTo returns the transaction that turns a table with this content into chains, which next describes. A set that only
 // grows gets its new elements, and any other chain that differs is filled again.
 //
-// ok is false if the table must be replaced instead: its base chains, its counters or its NAT rules differ.
+// ok is false if the table must be replaced instead: its counters, its NAT rules, the hook of a chain or the order of
+// its base chains differ.
 // Only Firewall.Generation tells the callers that counters start from zero, or that conntrack entries may lack their NAT.
 func (c content) changeTo(next content, chains []chainRules) (change tableChange, ok bool) {
-	if c == nil || !slices.Equal(c.baseChains(), next.baseChains()) {
+	if c == nil || !slices.Equal(c.tiedChains(), next.tiedChains()) {
 		return tableChange{}, false
 	}
 	unused := make(map[string]chainContent, len(c))
@@ -201,6 +207,9 @@ func (c content) changeTo(next content, chains []chainRules) (change tableChange
 	for i, now := range next {
 		old, exists := unused[now.chain.Name]
 		delete(unused, now.chain.Name)
+		if exists && declaration(old.chain) != declaration(now.chain) {
+			return tableChange{}, false
+		}
 		if exists && slices.Equal(old.comments, now.comments) {
 			continue
 		}

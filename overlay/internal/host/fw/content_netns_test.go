@@ -3,6 +3,7 @@
 package fw
 
 import (
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"net/netip"
@@ -13,6 +14,7 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/google/nftables"
 	"github.com/mdlayher/netlink"
 	"golang.org/x/sys/unix"
 
@@ -212,6 +214,25 @@ func TestChangedTablesEqualNewTablesAndAreAdopted(t *testing.T) {
 		mustApply(t, f, d)
 		if diff := cmp.Diff(rules(), changed); diff != "" {
 			t.Fatalf("round %d (-new +changed):\n%s", round, diff)
+		}
+	}
+}
+
+func TestRedirectionOfDNSDoesNotReplaceTheTable(t *testing.T) {
+	if !isolated(t) {
+		return
+	}
+	f := mustOpen(t, "pm0")
+	defer f.Close()
+	mustApply(t, f, withSites(t, "deny from any to any", 30))
+	for _, listeners := range [][]netip.AddrPort{{netip.MustParseAddrPort("192.168.10.1:5353")}, nil} {
+		if err := errors.Join(f.RedirectDNS(listeners), f.Repair()); err != nil {
+			t.Fatal(err)
+		}
+		have, err := f.readState()
+		redirects := slices.ContainsFunc(have.chains, func(c *nftables.Chain) bool { return c.Name == "dns-in" && c.Hooknum != nil })
+		if err != nil || redirects != (listeners != nil) || !slices.Equal(have.comments, f.wanted.comments) || f.Generation() != 1 {
+			t.Errorf("with the listeners %v: redirects: %t, installations: %d, error: %v", listeners, redirects, f.Generation(), err)
 		}
 	}
 }
