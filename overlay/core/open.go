@@ -58,10 +58,12 @@ func openOn(ctx context.Context, cfg Config, p platform) (*Mesh, error) {
 	m := newMesh(ctx, cfg)
 	m.platform = p
 	m.unlock = unlock
+	began := time.Now()
 	if err := m.open(ctx); err != nil {
 		m.fds.Close()
 		return nil, errors.Join(err, unlock())
 	}
+	m.control.Started(time.Since(began))
 	m.start()
 	return m, nil
 }

@@ -320,6 +320,7 @@ func (m *Mesh) buildSessionServices() {
 		Registry: m.registry,
 		Peers:    m.peers,
 		API:      m.api,
+		Paths:    m.prober,
 		Device:   m.presharer(),
 		Control:  m.control,
 	})

@@ -226,6 +226,7 @@ func (e events) Probe(from via.Path, peer GatewayID, p link.Probe) bool {
 	// p.Defect holds two things. The prober gets the defect that the peer sees on the path, such as loss. The health
 	// monitor gets NoTunnelFlag, which says that the peer cannot send WireGuard packets to this gateway.
 	e.m.prober.OnReport(peer, p.Challenge, path.Defect(p.Defect&^health.NoTunnelFlag))
+	e.m.prober.OnSlack(peer, p.Challenge, p.Slack)
 	if !e.m.prober.Reply(from, peer, p.Challenge, p.Boot, p.Observed) {
 		return false
 	}
@@ -236,14 +237,14 @@ func (e events) Probe(from via.Path, peer GatewayID, p link.Probe) bool {
 
 var _ link.Responder = events{}
 
-// Answer decides whether a peer's probe gets a reply, and which defect the reply reports. It adds NoTunnelFlag if this
-// gateway has no live path to the peer, or if the device lacks the peer.
-func (e events) Answer(peer GatewayID, from via.Path) (defect uint8, reply bool) {
+// Answer decides whether a peer's probe gets a reply, and what the reply reports. It adds NoTunnelFlag to the defect
+// if this gateway has no live path to the peer, or if the device lacks the peer.
+func (e events) Answer(peer GatewayID, from via.Path) (defect uint8, slack time.Duration, reply bool) {
 	d, reply := e.m.prober.Answer(peer, from)
 	if !e.m.peers.Alive(peer) || !e.m.reconciler.HasPeer(peer) {
 		d |= health.NoTunnelFlag
 	}
-	return uint8(d), reply
+	return uint8(d), e.m.control.Slack(), reply
 }
 
 func (e events) OnProbe(peer GatewayID, boot trust.BootID) {

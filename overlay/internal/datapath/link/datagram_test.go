@@ -59,8 +59,9 @@ func TestProbeIsAnsweredWithoutState(t *testing.T) {
 	})
 }
 
-func TestReplyTellsIPv6Address(t *testing.T) {
+func TestReplyTellsIPv6AddressAndSlack(t *testing.T) {
 	want := Probe{Challenge: [16]byte{1}, Boot: trust.BootID{2}, Observed: netip.MustParseAddrPort("[2001:db8::7]:4500")}
+	want.Slack = 2500 * time.Millisecond
 	b := make([]byte, probePayload)
 	encodeProbe(b, kindReply, &want)
 	kind, got, err := decodeProbe(b)

@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"math"
 	"net/netip"
 	"time"
 
@@ -22,10 +23,10 @@ import (
 
 // Probe is the plaintext of a probe or a reply:
 //
-//	0      1              17            33                             52               53        62
-//	+------+--------------+-------------+------------------------------+----------------+---------+-----------------+
-//	| kind | challenge[16]| boot ID[16] | observed addrport, 19 (reply)| defect (reply) | padding | time u64 (reply)|
-//	+------+--------------+-------------+------------------------------+----------------+---------+-----------------+
+//	0      1              17            33                             52               53              54        62
+//	+------+--------------+-------------+------------------------------+----------------+---------------+---------+-----------------+
+//	| kind | challenge[16]| boot ID[16] | observed addrport, 19 (reply)| defect (reply) | slack (reply) | padding | time u64 (reply)|
+//	+------+--------------+-------------+------------------------------+----------------+---------------+---------+-----------------+
 type Probe struct {
 	// Challenge is chosen by the prober and echoed by the reply.
 	Challenge [16]byte
@@ -36,6 +37,8 @@ type Probe struct {
 	Observed netip.AddrPort
 	// Defect is, in a reply, what the peer has found wrong with the path: a path.Defect.
 	Defect uint8
+	// Slack is, in a reply, how much the peer adds to its own timeouts because it is overloaded. It is rounded down to slackUnit.
+	Slack time.Duration
 	// AvoidsAES is set in a framed probe whose sender has found a filter of AES-256-GCM. It has the place of Defect.
 	AvoidsAES bool
 	// WireGuard is set in a received reply. It is the peer's WireGuard key from which the reply's pair key was derived:
@@ -57,6 +60,9 @@ const (
 	probeMin    = observedAt + observedLen
 	timeAt      = probePayload - 8
 	defectAt    = probeMin
+	slackAt     = defectAt + 1
+
+	slackUnit = 100 * time.Millisecond
 
 	sealOverhead = chacha20poly1305.Overhead
 
@@ -92,6 +98,7 @@ func encodeProbe(b []byte, kind byte, pr *Probe) {
 	if len(b) >= probePayload {
 		binary.BigEndian.PutUint64(b[timeAt:], uint64(pr.Time))
 		b[defectAt] = pr.Defect
+		b[slackAt] = byte(min(pr.Slack/slackUnit, math.MaxUint8))
 	}
 	o := b[observedAt : observedAt+observedLen]
 	addr := pr.Observed.Addr().Unmap()
@@ -122,6 +129,7 @@ func decodeProbe(b []byte) (kind byte, pr Probe, err error) {
 		if len(b) >= probePayload {
 			pr.Time = int64(binary.BigEndian.Uint64(b[timeAt:]))
 			pr.Defect = b[defectAt]
+			pr.Slack = time.Duration(b[slackAt]) * slackUnit
 		}
 		pr.Observed, err = decodeObserved(b[observedAt : observedAt+observedLen])
 		return kindReply, pr, err
@@ -243,7 +251,7 @@ func (p *Port) receiveProbe(b []byte, f frame, from conn.Endpoint) {
 	case err != nil:
 		p.counters.format.Add(1)
 	case kind == kindProbe:
-		defect, answer := p.askResponder(owner.peer.id, pathOf(from))
+		defect, slack, answer := p.askResponder(owner.peer.id, pathOf(from))
 		if !answer {
 			return
 		}
@@ -252,7 +260,7 @@ func (p *Port) receiveProbe(b []byte, f frame, from conn.Endpoint) {
 		}
 		owner.peer.lastProbed.Store(time.Now().UnixNano())
 		p.sources.noteProbe(p.sock, from)
-		p.reply(owner.peer.id, keys, &Probe{Challenge: pr.Challenge, Defect: defect}, f, from)
+		p.reply(owner.peer.id, keys, &Probe{Challenge: pr.Challenge, Defect: defect, Slack: slack}, f, from)
 		if h := p.handler.Load(); h != nil {
 			(*h).OnProbe(owner.peer.id, pr.Boot)
 			(*h).OnProbeFrom(owner.peer.id, pathOf(from))
@@ -293,17 +301,18 @@ func (p *Port) reply(peer trust.GatewayID, keys *pairKeys, answer *Probe, f fram
 // Responder is an optional interface of a Handler, which decides about the reply to each authenticated probe. Without a
 // Responder, the Port answers all probes.
 type Responder interface {
-	// Answer returns the reply's Probe.Defect. If reply is false, the Port sends no reply and calls neither OnProbe nor OnProbeFrom.
-	Answer(peer trust.GatewayID, from via.Path) (defect uint8, reply bool)
+	// Answer returns the reply's Probe.Defect and Probe.Slack. If reply is false, the Port sends no reply and calls neither
+	// OnProbe nor OnProbeFrom.
+	Answer(peer trust.GatewayID, from via.Path) (defect uint8, slack time.Duration, reply bool)
 }
 
-func (p *Port) askResponder(peer trust.GatewayID, from via.Path) (defect uint8, reply bool) {
+func (p *Port) askResponder(peer trust.GatewayID, from via.Path) (defect uint8, slack time.Duration, reply bool) {
 	if h := p.handler.Load(); h != nil {
 		if r, ok := (*h).(Responder); ok {
 			return r.Answer(peer, from)
 		}
 	}
-	return 0, true
+	return 0, 0, true
 }
 
 // receiveReply passes a reply to the handler. If the reply answers an outstanding challenge, it proves that the peer holds

@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/budget"
 )
 
@@ -78,9 +79,31 @@ func (r *rttRange) spread() time.Duration {
 // lateness returns by how much the latest reply has exceeded the base delay.
 func (r *rttRange) lateness() time.Duration { return r.latest - r.base() }
 
+// OnSlack records the slack that a peer reports in its reply to a challenge. The RTT shows the peer's queue only after a
+// probe has waited there, which is too late if the queue grows fast, as at the peer's start. Call OnSlack before Reply.
+func (p *Prober) OnSlack(id trust.GatewayID, challenge [16]byte, slack time.Duration) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	probe := p.outstanding[challenge]
+	if probe != nil && probe.peer.id == id && slack >= probe.peer.reportedSlack() {
+		probe.peer.slack, probe.peer.slackReported = min(slack, budget.MaxSlack), time.Now()
+	}
+}
+
+// reportedSlack returns the highest slack that the peer has reported within rttPeriod.
+func (pe *peer) reportedSlack() time.Duration {
+	if pe.slack == 0 || time.Since(pe.slackReported) > rttPeriod {
+		return 0
+	}
+	return pe.slack
+}
+
+// spread returns by how much a reply may be late, according to the recent replies and to the peer itself.
+func (a *address) spread() time.Duration { return max(a.recent.spread(), a.peer.reportedSlack()) }
+
 // margin returns how much longer than usual a reply of an overloaded peer may take.
 func (a *address) margin() time.Duration {
-	spread := max(a.recent.spread(), a.peer.prober.slowPeers.delay(time.Now()))
+	spread := max(a.spread(), a.peer.prober.slowPeers.delay(time.Now()))
 	return a.limitIfBusy(min(spreadFactor*spread, maxSpreadMargin), maxBusyMargin)
 }
 
@@ -139,7 +162,7 @@ func (s *slowPeers) delay(now time.Time) (longest time.Duration) {
 // stretched returns the probe interval d, lengthened if either end is overloaded. A slow gateway thus gets fewer probes
 // from all its peers. The result still keeps a NAT open.
 func (a *address) stretched(d time.Duration) time.Duration {
-	forPeer := a.limitIfBusy(stretchFactor*max(0, a.recent.spread()-toleratedSpread), maxBusyStretch)
+	forPeer := a.limitIfBusy(stretchFactor*max(0, a.spread()-toleratedSpread), maxBusyStretch)
 	return max(d, min(d+forPeer+stretchFactor*a.peer.prober.slack, maxPathInterval))
 }
 

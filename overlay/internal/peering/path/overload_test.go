@@ -1,6 +1,7 @@
 package path
 
 import (
+	"maps"
 	"slices"
 	"testing"
 	"testing/synctest"
@@ -187,6 +188,53 @@ func TestSingleDatagramCausesNoExtraProbes(t *testing.T) {
 		none, one := afterReports(0), afterReports(1)
 		if two := afterReports(2); one > none+1 || two < 2*none {
 			t.Errorf("%d probes without traffic, %d after one datagram, and %d after two", none, one, two)
+		}
+	})
+}
+
+// A starting gateway answers its first probes quickly, and then not for seconds.
+func TestPeerThatReportsSlackGetsTimeBeforeItsRepliesAreLate(t *testing.T) {
+	for slack, staysUp := range map[time.Duration]bool{0: false, 2 * time.Second: true, time.Hour: true} {
+		inPair(t, func(n *network, a, b *host, _ func(func()) int) {
+			a.mu.Lock()
+			a.told = slack
+			a.mu.Unlock()
+			a.prober.ProbeCurrent(b.id)
+			pass(time.Second)
+			n.setDark("192.0.2.2", true)
+			a.prober.ProbeCurrent(b.id)
+			if pass(8 * time.Second); a.path(b).Alive != staysUp || a.path(b).Slow != staysUp {
+				t.Errorf("with a slack of %v, the path is %+v", slack, a.path(b))
+			}
+			until(t, 22*time.Second, "its death", func() bool { return !a.path(b).Alive })
+		})
+	}
+}
+
+func TestSlackCountsOnlyInAReplyOfThePeerAndNotForLong(t *testing.T) {
+	inPair(t, func(n *network, a, b *host, _ func(func()) int) {
+		n.setDark("192.0.2.2", true)
+		a.prober.ProbeCurrent(b.id)
+		synctest.Wait()
+		a.prober.mu.Lock()
+		open := slices.Collect(maps.Keys(a.prober.outstanding))
+		a.prober.mu.Unlock()
+		a.prober.OnSlack(b.id, a.seen()[1].challenge, time.Second) // a replay
+		for _, challenge := range open {
+			a.prober.OnSlack(gatewayID(9), challenge, time.Second)
+		}
+		if a.path(b).Slow {
+			t.Error("a replay or a third gateway has made the peer slow")
+		}
+		for _, challenge := range open {
+			a.prober.OnSlack(b.id, challenge, time.Second)
+		}
+		if !a.path(b).Slow {
+			t.Error("the peer's own report does not count")
+		}
+		n.setDark("192.0.2.2", false)
+		if pass(rttPeriod + time.Second); a.path(b).Slow {
+			t.Error("the report never ends")
 		}
 	})
 }

@@ -272,6 +272,10 @@ func (pe *peer) probeNextFallbacks(now time.Time) {
 	// The more unused peers may lie beyond a partition, the fewer relays each of them gets.
 	if search.attempts > 0 && !pe.watch.alive {
 		count = min(max(count, int(relaysCompared*slowRetry/pe.retryInterval(now))), relaysCompared)
+		// A new peer may only be slow, and all gateways search for it at once. So its search widens step by step.
+		if !pe.hasAnswered() {
+			count = min(count, relaysWanted*search.attempts)
+		}
 	}
 	for range min(count, len(relays)) {
 		pe.probeThroughRelay(relays[search.next%len(relays)], search.attempts, now)

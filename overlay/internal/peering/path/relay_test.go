@@ -229,3 +229,34 @@ func TestRelaySearchWaitsWhileAMeshStarts(t *testing.T) {
 		}
 	})
 }
+
+// All gateways search for a new peer at once, which may be silent only because it is slow.
+func TestRelaySearchForANewPeerWidensStepByStep(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		n := newNetwork(t)
+		hosts := n.group(0, 2+relaysCompared)
+		a, silent, relays := hosts[0], hosts[1], hosts[2:]
+		tried := make(map[string]bool) // guarded by n.mu
+		n.sends = func(from *host, to trust.GatewayID, addr string) {
+			if from == a && to == silent.id {
+				tried[addr] = true
+			}
+		}
+		n.run(a)
+		for _, r := range relays {
+			a.knows(r)
+			a.prober.SetRelay(r.id, true)
+		}
+		pass(time.Minute)
+		a.prober.SetPeer(silent.id, nil)
+		for _, want := range []int{2 * relaysWanted, relaysCompared} {
+			pass(5 * time.Second)
+			n.mu.Lock()
+			if len(tried) != want {
+				t.Errorf("%d relays were tried, want %d", len(tried), want)
+			}
+			n.mu.Unlock()
+		}
+	})
+}

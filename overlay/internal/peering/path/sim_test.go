@@ -55,6 +55,7 @@ type host struct {
 
 	mu       sync.Mutex // guards the fields below
 	boot     trust.BootID
+	told     time.Duration // the slack in the replies that this host receives
 	changes  []change
 	boots    []trust.BootID
 	observed []netip.AddrPort
@@ -279,6 +280,10 @@ func (n *network) lying(h *host) bool {
 }
 
 func (h *host) deliver(r reply) bool {
+	h.mu.Lock()
+	slack := h.told
+	h.mu.Unlock()
+	h.prober.OnSlack(r.peer, r.challenge, slack)
 	return h.prober.Reply(via.Named(r.from), r.peer, r.challenge, r.boot, r.observed)
 }
 

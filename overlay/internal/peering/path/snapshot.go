@@ -20,7 +20,7 @@ type Path struct {
 
 	// Watched says that a route fails over if the path is not steady.
 	Watched bool
-	// Slow says that the latest reply was so late that the peer's other answers may wait in a queue too.
+	// Slow says that the peer's answers may wait in a queue, because its latest reply was late, or because it has said so.
 	Slow bool
 	// IdleDown says that the path does not answer and that this is not urgent: the path is idle and not watched.
 	IdleDown bool
@@ -153,7 +153,7 @@ func (pe *peer) current() (Path, bool) {
 	}
 	heldDown := p.Alive && !p.Steady
 	p.Watched = pe.watch.requested || pe.watch.requestedWhileBusy || heldDown
-	p.Slow = a.recent.lateness() > toleratedSpread
+	p.Slow = max(a.recent.lateness(), a.peer.reportedSlack()) > toleratedSpread
 	p.IdleDown = !p.Alive && pe.unused(time.Now())
 	p.Duplicate = !pe.watch.duplicateUntil.IsZero()
 	p.SeesDuplicate = pe.watch.peerSeesDuplicate

@@ -10,6 +10,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/wgdev"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/path"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi/peerapitest"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers/peerstest"
 )
@@ -22,6 +23,11 @@ type idleDevice struct {
 }
 
 func (d *idleDevice) Stats() map[trust.ExchangeKey]wgdev.PeerStats { d.reads.Add(1); return d.stats }
+
+// paths says whether all peers are slow.
+type paths struct{ slow atomic.Bool }
+
+func (p *paths) Path(trust.GatewayID) (path.Path, bool) { return path.Path{Slow: p.slow.Load()}, true }
 
 // runWithIdlePeers runs a Service with 2×burst idle peers, with which every negotiation fails.
 func runWithIdlePeers(t *testing.T) (s *Service, d *idleDevice, ids []trust.GatewayID) {
@@ -39,7 +45,7 @@ func runWithIdlePeers(t *testing.T) (s *Service, d *idleDevice, ids []trust.Gate
 		}
 	}
 	api := peerapitest.Network{}.Add(t.Context(), l.Self, l.Report, nil)
-	s = New(Config{Self: l.Self, Report: l.Report, Registry: l.Registry, Peers: l.Table, API: api, Device: d})
+	s = New(Config{Self: l.Self, Report: l.Report, Registry: l.Registry, Peers: l.Table, API: api, Paths: new(paths), Device: d})
 	go func() { _ = s.Run(t.Context()) }()
 	return s, d, ids
 }
@@ -87,6 +93,19 @@ func TestIdlePeersThatWaitForTheirTurnAreNotPolled(t *testing.T) {
 		time.Sleep(activeFor) // virtual
 		if got := d.reads.Load(); got < 5 {
 			t.Errorf("the counters were read %d times after a packet", got)
+		}
+	})
+}
+
+func TestIdlePeerGetsNoNegotiationWhileItIsSlow(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, _, _ := runWithIdlePeers(t)
+		for _, slow := range []bool{true, false} {
+			s.cfg.Paths.(*paths).slow.Store(slow)
+			time.Sleep(idleInterval) // virtual
+			if begun := s.cfg.Report.Counters()["quantum.failed"]; (begun == 0) != slow {
+				t.Errorf("slow: %t; %d negotiations have begun", slow, begun)
+			}
 		}
 	})
 }

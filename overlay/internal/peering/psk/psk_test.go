@@ -91,7 +91,9 @@ func newPair(t *testing.T) *pair {
 			}
 			return err
 		})
-		sides[i] = New(Config{Self: l.Self, Report: l.Report, Registry: l.Registry, Peers: l.Table, API: api, Device: &device{peer: r.WireGuard}})
+		sides[i] = New(Config{
+			Self: l.Self, Report: l.Report, Registry: l.Registry, Peers: l.Table, API: api, Paths: new(paths), Device: &device{peer: r.WireGuard},
+		})
 	}
 	for _, s := range sides {
 		go func() { _ = s.Run(t.Context()) }()

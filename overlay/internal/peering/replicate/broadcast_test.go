@@ -2,6 +2,7 @@ package replicate
 
 import (
 	"context"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -132,4 +133,45 @@ func TestLeafIsUnknownToMemberlistAndItsSuspicionsAreDropped(t *testing.T) {
 	if _, known := (Crowd{l.Registry, l.Table}).Addr(leaf.ID); known {
 		t.Error("memberlist accepts messages from and about a leaf")
 	}
+}
+
+// slowPaths is a prober whose peers are all slow.
+type slowPaths struct{ recorder }
+
+func (slowPaths) Path(trust.GatewayID) (path.Path, bool) { return path.Path{Slow: true}, true }
+
+func TestPeerThatMemberlistLacksIsJoinedInTheSecondPassUnlessItIsSlow(t *testing.T) {
+	for _, slow := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			b, l, two, calls := newBroadcaster()
+			if slow {
+				b.cfg.Prober = slowPaths{recorder{calls}}
+			}
+			l.SetPath(two, "192.0.2.9:17946", true)
+			var passes memberPasses
+			passes.recorder = recorder{calls}
+			b.cfg.Gossip = &passes
+			go func() { _ = b.Run(t.Context()) }()
+			time.Sleep(time.Minute) // virtual
+			synctest.Wait()
+			want := int(passes.count.Load()) - 1
+			if slow {
+				want = 0
+			}
+			if got := len(calls.Take()); got != want {
+				t.Errorf("slow: %t; %d joins in %d passes", slow, got, passes.count.Load())
+			}
+		})
+	}
+}
+
+// memberPasses is a gossip that counts how often its members are read.
+type memberPasses struct {
+	recorder
+	count atomic.Int64
+}
+
+func (m *memberPasses) Members() []trust.GatewayID {
+	m.count.Add(1)
+	return nil
 }

@@ -125,6 +125,7 @@ type Introducer struct {
 	refusals  rate.Sometimes               // limits the introductions that Refused causes
 	calls     calls                        // the addresses of Connect
 	clone     clone                        // the other machine with the keys of this gateway
+	answers   atomic.Uint64                // counts the introductions that have succeeded
 	listening atomic.Bool                  // RunTLSListener accepts peers on cfg.TLSPort
 }
 
@@ -160,7 +161,7 @@ func (i *Introducer) Run(ctx context.Context) error {
 		paths := metered.filter(i, wait, i.unreachable()) // Over an uplink that is paid by volume, most rounds dial fewer paths.
 		rounds.Go(func() error {                          // ends with ctx
 			defer close(roundDone)
-			dialAll(ctx, paths, i.introduce)
+			i.introduceAll(ctx, paths)
 			return nil
 		})
 		// Wait for the round, and then for the backoff. A change of the seeds ends either wait.
@@ -220,6 +221,24 @@ func (i *Introducer) Reach(ctx context.Context, r *record.Record) {
 	dialAll(ctx, i.cfg.Discovery.DirectPaths(to), i.introduce)
 }
 
+// introduceAll runs a round. Each answer costs a handshake and two exchanges, and one answer is enough to learn the mesh.
+// So an overloaded gateway dials one path after the other, and leaves the rest to later rounds when it has an answer.
+func (i *Introducer) introduceAll(ctx context.Context, paths []via.Path) {
+	if !i.cfg.Control.Overloaded() {
+		dialAll(ctx, paths, i.introduce)
+		return
+	}
+	var dials sync.WaitGroup
+	defer dials.Wait()
+	before := i.answers.Load()
+	for _, n := range rand.Perm(len(paths)) {
+		dials.Go(func() { i.introduce(ctx, paths[n]) })
+		if !loop.Sleep(ctx, i.cfg.Control.Slack()) || i.answers.Load() != before {
+			return
+		}
+	}
+}
+
 // dialAll calls dial for all paths concurrently, and waits until all calls have returned.
 func dialAll(ctx context.Context, paths []via.Path, dial func(context.Context, via.Path)) {
 	var g errgroup.Group
@@ -253,6 +272,7 @@ func (i *Introducer) tryIntroduction(ctx context.Context, to via.Path) (_ trust.
 		id, err = i.dial(ctx, to)
 	}
 	if err == nil {
+		i.answers.Add(1)
 		i.cfg.Report.Log.Debug("introduced", "peer", id.Short(), "endpoint", to)
 		i.cfg.Listener.IntroductionAnswered(ctx, id)
 	}

@@ -18,6 +18,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/announce/announcetest"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/discovery"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/budget"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state/statetest"
 )
 
@@ -224,5 +225,37 @@ func TestRefusedPrivateAddressOfARelayIsReported(t *testing.T) {
 		if got != row.want {
 			t.Errorf("%s: got %q, want %q", name, got, row.want)
 		}
+	}
+}
+
+// answering is a transport at which a dial succeeds, or else times out.
+type answering struct {
+	stub
+	succeeds bool
+}
+
+func (a answering) Introduce(ctx context.Context, to via.Path) (trust.GatewayID, error) {
+	id, _ := a.stub.Introduce(ctx, to)
+	if !a.succeeds {
+		<-ctx.Done()
+	}
+	return id, ctx.Err()
+}
+
+func TestGatewayThatStartsSlowlyDialsSeedsOnlyUntilOneAnswers(t *testing.T) {
+	for _, c := range []struct {
+		took     time.Duration
+		succeeds bool
+		dials    int
+	}{{time.Second, true, 3}, {3 * time.Second, true, 1}, {3 * time.Second, false, 3}} {
+		synctest.Test(t, func(t *testing.T) {
+			i, l, _ := newIntroducer(peerAddr, netip.MustParseAddrPort("192.0.2.1:17946"), netip.MustParseAddrPort("192.0.2.2:17946"))
+			i.cfg.Streams, i.cfg.Control = answering{stub{calls: l.Calls}, c.succeeds}, budget.New()
+			i.cfg.Control.Started(c.took)
+			i.introduceAll(t.Context(), i.unreachable())
+			if got := len(l.Calls.Take()); got != c.dials {
+				t.Errorf("%+v: %d dials", c, got)
+			}
+		})
 	}
 }

@@ -78,13 +78,16 @@ func (i *Introducer) RunTLSListener(ctx context.Context) error {
 func (i *Introducer) RunTLS(ctx context.Context) error {
 	var metered meteredRounds
 	for wait := tlsAfter; i.cfg.Activity.Sleep(ctx, wait); wait = min(2*wait, maxPause) {
+		if i.cfg.Prober.NeedsTLS() {
+			loop.Sleep(ctx, i.cfg.Control.Slack()) // The answers over UDP may be waiting in this gateway's own queue.
+		}
 		if !i.cfg.Prober.NeedsTLS() { // UDP works, so the findings about TLS are cleared.
 			i.cfg.Report.Set(check.HTTPProxy)
 			i.cfg.Report.Set(check.RelayAddress)
 			wait = loop.Coarse(2*tlsAfter) / 2 // The loop doubles wait, so the next check follows in about 2*tlsAfter.
 			continue
 		}
-		dialAll(ctx, metered.filter(i, wait, i.unreachableTLS()), i.introduce)
+		i.introduceAll(ctx, metered.filter(i, wait, i.unreachableTLS()))
 		i.cfg.Report.Set(check.HTTPProxy, i.proxyFindings()...)
 		if wait > tlsAfter { // the relays have had the time to answer
 			i.cfg.Report.Set(check.RelayAddress, i.refusedAddresses()...)

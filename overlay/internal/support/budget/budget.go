@@ -50,11 +50,14 @@ const (
 	overload = 500 * time.Millisecond
 	// decreaseInterval is the minimum time between two decreases of the rate, in which the queue can show their effect.
 	decreaseInterval = time.Second
-	// slackFactor and maxSlack give Slack. The delay is a minimum, so single replies take much longer.
+	// slackFactor gives Slack. The delay is a minimum, so single replies take much longer.
 	slackFactor = 3
-	maxSlack    = 4 * time.Second
-	// maxPeak gives maxSlack. A higher peak would only fade for longer.
-	maxPeak = target + maxSlack/slackFactor
+	// MaxSlack is the highest result of Slack.
+	MaxSlack = 4 * time.Second
+	// maxPeak gives MaxSlack. A higher peak would only fade for longer.
+	maxPeak = target + MaxSlack/slackFactor
+	// slowStart is the time for opening that shows a slow CPU. An idle core needs less than a tenth of it.
+	slowStart = 2 * time.Second
 )
 
 // Budget is a token bucket whose rate follows the delay: the rate halves during congestion, and otherwise grows linearly.
@@ -145,6 +148,14 @@ func (b *Budget) Stalled() {
 	b.observe(func(now time.Time) { b.peak.add(maxPeak, now) })
 }
 
+// Started reports how long the gateway has taken to open. The start is its busiest time, and no timer has measured a delay
+// yet. So a slow start counts as a stall.
+func (b *Budget) Started(took time.Duration) {
+	if took >= slowStart {
+		b.Stalled()
+	}
+}
+
 // observe adds a sample, and decreases the rate if the gateway is congested.
 func (b *Budget) observe(add func(now time.Time)) {
 	if b == nil {
@@ -185,7 +196,7 @@ func (b *Budget) Slack() time.Duration {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	now := time.Now()
-	return min(slackFactor*max(0, b.delayLocked(now)-target, b.peak.at(now)-target), maxSlack)
+	return min(slackFactor*max(0, b.delayLocked(now)-target, b.peak.at(now)-target), MaxSlack)
 }
 
 // Overloaded reports whether the recent delay was so long that a missing answer says nothing about a peer or a firewall.

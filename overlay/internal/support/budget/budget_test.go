@@ -31,7 +31,7 @@ func TestOnlyADelayOfAllPeersCounts(t *testing.T) {
 		"all but one are slow": {[]time.Duration{slow, slow, slow, 0}, 0},
 		"two slow peers alone": {[]time.Duration{slow, slow}, 0},
 		"a common queue":       {[]time.Duration{slow, target + time.Second, slow}, slackFactor * time.Second},
-		"a very long queue":    {[]time.Duration{slow, slow, slow}, maxSlack},
+		"a very long queue":    {[]time.Duration{slow, slow, slow}, MaxSlack},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
