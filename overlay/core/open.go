@@ -208,7 +208,7 @@ func (m *Mesh) load() (last lastRun, err error) {
 		Dirty: m.self.Unsaved(),
 		Stale: loop.NewTrigger(),
 		Save:  func() error { return cmp.Or(m.save(), m.self.Checkpoint()) },
-		Pause: func() time.Duration { return loop.Stretch(state.SavePause, m.registry.Size()) + m.control.Slack() },
+		Pause: func() time.Duration { return loop.Stretch(state.SavePause, m.registry.Size()) + 2*m.control.Slack() },
 		Report: func(err error) {
 			const warning = "records are not stored; after a restart this gateway may not find its peers, " +
 				"or miss a revocation or the newest ACL"

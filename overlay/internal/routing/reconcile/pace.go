@@ -21,6 +21,9 @@ const (
 	// The slack of a slow gateway counts once for each slackGateways gateways, and at most maxSlackFactor times.
 	slackGateways  = 50
 	maxSlackFactor = 4
+	// The pause is at least restFactor times the duration of the last pass, up to maxRest.
+	restFactor = 2
+	maxRest    = 8 * time.Second
 )
 
 // The loss of an unused path may wait for a pass. When a large mesh is partitioned, such paths time out one by one for minutes.
@@ -48,9 +51,9 @@ func newPace() *pace {
 
 // wait pauses after a pass, for a time that depends on the number of gateways in the mesh. Up to 250 gateways, the pause is
 // pausePerGateway for each gateway. In a larger mesh, the pause grows with the square of the size, up to maxPause.
-// A token bucket then lets burstPasses passes in a row wait only for burstPause. A slow gateway adds slack, which is at least
-// the duration of the pass, and so applies more changes in each pass. Expedite cuts any pause short.
-func (p *pace) wait(ctx context.Context, gateways int, slack time.Duration) {
+// A token bucket then lets burstPasses passes in a row wait only for burstPause. A slow gateway adds its slack, or a multiple of
+// the time that the pass took, and so applies more changes in each pass. Expedite cuts any pause short.
+func (p *pace) wait(ctx context.Context, gateways int, slack, took time.Duration) {
 	pause := time.Duration(gateways) * pausePerGateway
 	if pause > burstPause {
 		pause = min(loop.Scale(pause, gateways), maxPause)
@@ -59,7 +62,8 @@ func (p *pace) wait(ctx context.Context, gateways int, slack time.Duration) {
 			pause = burstPause
 		}
 	}
-	slack = loop.PerGateway(gateways, slack/slackGateways, slack, maxSlackFactor*slack)
+	slack = max(slack, min(took, maxPause))
+	slack = max(loop.PerGateway(gateways, slack/slackGateways, slack, maxSlackFactor*slack), min(restFactor*took, maxRest))
 	select {
 	case <-ctx.Done():
 	case <-p.urgent:

@@ -222,7 +222,7 @@ func (c *Reconciler) Run(ctx context.Context) error {
 		c.cfg.Report.Warn(check.Apply, failure)
 		lastFailure = failure
 		if c.cfg.Debounce == 0 {
-			c.pace.wait(ctx, c.cfg.Registry.Len(), max(c.cfg.Activity.Slack(), min(time.Since(began), maxPause)))
+			c.pace.wait(ctx, c.cfg.Registry.Len(), c.cfg.Activity.Slack(), time.Since(began))
 		}
 	}
 }
