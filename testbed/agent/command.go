@@ -61,6 +61,9 @@ func agentCommand(log *slog.Logger) *cobra.Command {
 			if err != nil {
 				return err
 			}
+			if err := podshaper.ShortenTimeSlice(); err != nil {
+				log.Warn("packets may be late while the CPUs are busy", "err", err)
+			}
 			go registry.RunProxy(cmd.Context(), registry.Host, log) // ends with the command
 			nodeAgent := nodeagent.New(self, client, podshaper.NewNamespaces(netnsDir), cnicache.New(cniDir), rtt.NewProber(cmd.Context()), log)
 			return nodeAgent.Run(cmd.Context())
