@@ -230,9 +230,14 @@ func (i *Introducer) introduceAll(ctx context.Context, paths []via.Path) {
 	}
 	var dials sync.WaitGroup
 	defer dials.Wait()
+	slots := make(chan struct{}, maxConcurrent) // The pause between two dials ends with the overload.
 	before := i.answers.Load()
 	for _, n := range rand.Perm(len(paths)) {
-		dials.Go(func() { i.introduce(ctx, paths[n]) })
+		slots <- struct{}{}
+		dials.Go(func() {
+			i.introduce(ctx, paths[n])
+			<-slots
+		})
 		if !loop.Sleep(ctx, i.cfg.Control.Slack()) || i.answers.Load() != before {
 			return
 		}

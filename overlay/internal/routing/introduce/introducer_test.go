@@ -259,3 +259,25 @@ func TestGatewayThatStartsSlowlyDialsSeedsOnlyUntilOneAnswers(t *testing.T) {
 		})
 	}
 }
+
+func TestDialsStayBoundedWhenAnOverloadEndsDuringARound(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var seeds []netip.AddrPort
+		for n := range uint16(4 * maxConcurrent) {
+			seeds = append(seeds, netip.AddrPortFrom(peerAddr.Addr(), 1+n))
+		}
+		i, l, _ := newIntroducer(seeds...)
+		i.cfg.Streams, i.cfg.Control = answering{stub{calls: l.Calls}, false}, budget.New()
+		i.cfg.Control.Stalled()
+		go i.introduceAll(t.Context(), i.unreachable())
+		for dialled := 0; dialled < len(seeds); {
+			time.Sleep(time.Second)
+			synctest.Wait()
+			n := len(l.Calls.Take())
+			if n > maxConcurrent {
+				t.Fatalf("%d dials began within a second", n)
+			}
+			dialled += n
+		}
+	})
+}
