@@ -225,8 +225,7 @@ func (e events) Probe(from via.Path, peer GatewayID, p link.Probe) bool {
 	}
 	// p.Defect holds two things. The prober gets the defect that the peer sees on the path, such as loss. The health
 	// monitor gets NoTunnelFlag, which says that the peer cannot send WireGuard packets to this gateway.
-	e.m.prober.OnReport(peer, p.Challenge, path.Defect(p.Defect&^health.NoTunnelFlag))
-	e.m.prober.OnSlack(peer, p.Challenge, p.Slack)
+	e.m.prober.OnReport(peer, p.Challenge, path.Defect(p.Defect&^health.NoTunnelFlag), p.Slack)
 	if !e.m.prober.Reply(from, peer, p.Challenge, p.Boot, p.Observed) {
 		return false
 	}

@@ -46,7 +46,7 @@ func TestReportCountsOnlyWithAnOutstandingChallenge(t *testing.T) {
 		a.knows(b)
 		pass(10 * time.Second)
 		for _, replayed := range a.seen() {
-			a.prober.OnReport(b.id, replayed.challenge, Blocked)
+			a.prober.OnReport(b.id, replayed.challenge, Blocked, 0)
 		}
 		if p := a.path(b); p.Defect != NoDefect {
 			t.Errorf("path %+v", p)

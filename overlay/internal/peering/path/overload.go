@@ -4,7 +4,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/budget"
 )
 
@@ -79,14 +78,11 @@ func (r *rttRange) spread() time.Duration {
 // lateness returns by how much the latest reply has exceeded the base delay.
 func (r *rttRange) lateness() time.Duration { return r.latest - r.base() }
 
-// OnSlack records the slack that a peer reports in its reply to a challenge. The RTT shows the peer's queue only after a
-// probe has waited there, which is too late if the queue grows fast, as at the peer's start. Call OnSlack before Reply.
-func (p *Prober) OnSlack(id trust.GatewayID, challenge [16]byte, slack time.Duration) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	probe := p.outstanding[challenge]
-	if probe != nil && probe.peer.id == id && slack >= probe.peer.reportedSlack() {
-		probe.peer.slack, probe.peer.slackReported = min(slack, budget.MaxSlack), time.Now()
+// noteSlack records the slack that the peer has reported. The RTT shows the peer's queue only after a probe has waited
+// there, which is too late if the queue grows fast, as at the peer's start.
+func (pe *peer) noteSlack(slack time.Duration) {
+	if slack >= pe.reportedSlack() {
+		pe.slack, pe.slackReported = min(slack, budget.MaxSlack), time.Now()
 	}
 }
 

@@ -219,15 +219,15 @@ func TestSlackCountsOnlyInAReplyOfThePeerAndNotForLong(t *testing.T) {
 		a.prober.mu.Lock()
 		open := slices.Collect(maps.Keys(a.prober.outstanding))
 		a.prober.mu.Unlock()
-		a.prober.OnSlack(b.id, a.seen()[1].challenge, time.Second) // a replay
+		a.prober.OnReport(b.id, a.seen()[1].challenge, NoDefect, time.Second) // a replay
 		for _, challenge := range open {
-			a.prober.OnSlack(gatewayID(9), challenge, time.Second)
+			a.prober.OnReport(gatewayID(9), challenge, NoDefect, time.Second)
 		}
 		if a.path(b).Slow {
 			t.Error("a replay or a third gateway has made the peer slow")
 		}
 		for _, challenge := range open {
-			a.prober.OnSlack(b.id, challenge, time.Second)
+			a.prober.OnReport(b.id, challenge, NoDefect, time.Second)
 		}
 		if !a.path(b).Slow {
 			t.Error("the peer's own report does not count")

@@ -283,7 +283,7 @@ func (h *host) deliver(r reply) bool {
 	h.mu.Lock()
 	slack := h.told
 	h.mu.Unlock()
-	h.prober.OnSlack(r.peer, r.challenge, slack)
+	h.prober.OnReport(r.peer, r.challenge, NoDefect, slack)
 	return h.prober.Reply(via.Named(r.from), r.peer, r.challenge, r.boot, r.observed)
 }
 
