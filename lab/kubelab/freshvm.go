@@ -3,7 +3,6 @@
 package kubelab
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -120,21 +119,6 @@ func (w *World) configureFreshVM(root string) error {
 // Run runs a shell script as root, like [Operator.SSH]. The script has the KUBECONFIG of the host's administrator.
 func (vm *FreshVM) Run(ctx context.Context, script string) (string, error) {
 	return vm.operator.SSH(ctx, vm.host, "KUBECONFIG=/etc/kubernetes/admin.conf sh -e", strings.NewReader(script))
-}
-
-// ImportPolicyEngine gives the machine's containerd an image with the name ref, in which /bin/netpol is [Assets.PolicyEngine].
-func (vm *FreshVM) ImportPolicyEngine(ctx context.Context, assets *Assets, ref string) error {
-	program, err := assets.PolicyEngine(ctx)
-	if err != nil {
-		return err
-	}
-	var archive bytes.Buffer
-	engine := image{ref: ref, files: map[string]string{"/bin/netpol": program}}
-	if err := engine.write(&archive); err != nil {
-		return err
-	}
-	_, err = vm.operator.SSH(ctx, vm.host, "ctr -n k8s.io images import -", &archive)
-	return err
 }
 
 // Reboot shuts the machine down in order, and returns when systemd is up on a newly booted kernel.

@@ -98,6 +98,15 @@ func (w *World) startServices(ctx context.Context) error {
 	return w.push(ctx, images)
 }
 
+// PushPolicyEngine gives the registry an image with the name ref, in which /bin/netpol is [Assets.PolicyEngine].
+func (w *World) PushPolicyEngine(ctx context.Context, ref string) error {
+	program, err := w.assets.PolicyEngine(ctx)
+	if err != nil {
+		return err
+	}
+	return w.push(ctx, []image{{ref: ref, files: map[string]string{"/bin/netpol": program}}})
+}
+
 // push uploads images to the mirror. A mirror has the repositories of all registries under their own paths.
 func (w *World) push(ctx context.Context, images []image) error {
 	mirror := w.services[servicesPrefix+"10"]

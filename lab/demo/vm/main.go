@@ -1,4 +1,4 @@
-// Vm has kubeinit install one control plane on Debian 13 in QEMU, with cgroup v2, AppArmor, systemd-resolved and the
+// Vm has kubeinit init and apply install one control plane on Debian 13 in QEMU, with cgroup v2, AppArmor, systemd-resolved and the
 // distribution's containerd. It checks the cluster and its NetworkPolicies before and after a reboot, and then resets the host.
 //
 // It needs root. This is make e2e-vm.
@@ -7,7 +7,6 @@ package main
 import (
 	"cmp"
 	"context"
-	_ "embed"
 	"errors"
 	"flag"
 	"fmt"
@@ -23,9 +22,6 @@ import (
 
 // defaultVersion is the version of Kubernetes that kubeinit installs by default.
 const defaultVersion = "1.37"
-
-//go:embed inventory.yaml
-var inventory []byte
 
 var (
 	config = kubeharness.Config{Options: kubelab.Options{Hosts: []string{}, VM: true}, Timeout: 2 * time.Hour}
@@ -50,8 +46,8 @@ func run(ctx context.Context, out io.Writer) error {
 			return err
 		}
 		s := suite{Shell: kubeharness.Shell{World: world, Out: out, Bin: dir, User: kubeharness.Operator}, vm: vm}
-		err = harness.Steps(ctx, s.checkHost, s.install, s.checkCluster, s.enforcePolicies, s.checkPolicies, s.failClosed,
-			s.reboot, s.checkHost, s.checkCluster, s.checkPolicies, s.refusePolicies, s.reset)
+		err = harness.Steps(ctx, s.checkHost, s.install, s.checkCluster, s.protectDatabase, s.checkPolicies, s.failClosed,
+			s.reboot, s.checkHost, s.checkCluster, s.checkPolicies, s.refusePolicies, s.enforcePolicies, s.checkPolicies, s.reset)
 		if err != nil && config.Collect != "" {
 			err = errors.Join(err, vm.Collect(ctx, config.Collect))
 		}

@@ -7,16 +7,9 @@ import (
 	"github.com/planetmesh/planetmesh/lab/kubelab"
 )
 
-// engineImage is the laboratory's build of the NetworkPolicy engine.
-const engineImage = "lab.planetmesh/netpol:1"
-
-// nameEngineImage gives engineImage the name that kubeinit's DaemonSet will ask for. That name has the digest of upstream's
-// image, which no registry of the laboratory can serve.
-const nameEngineImage = `cat >/run/name-engine <<'END'
-until image=$(kubectl -n kube-system get daemonset kube-network-policies -o 'jsonpath={..image}'); do sleep 5; done
-ctr -n k8s.io images tag ` + engineImage + ` "${image%%:*}@${image##*@}"
-END
-systemd-run --setenv KUBECONFIG=$KUBECONFIG sh /run/name-engine`
+// engineImage is the name that kubeinit asks for under imageRepository: registry.k8s.io. Without that key, the name has the
+// digest of upstream's image, which no registry of the laboratory can serve.
+const engineImage = "registry.k8s.io/kube-network-policies:v1.1.1"
 
 // createDatabase starts the pod of createPolicy, and a client that the policy does not admit.
 const createDatabase = `kubectl run db --image ` + kubelab.WebImage + ` --port 8080 --expose
@@ -29,18 +22,13 @@ metadata: {name: db}
 spec: {podSelector: {matchLabels: {run: db}}, ingress: [{from: [{podSelector: {matchLabels: {run: web}}}]}]}
 END`
 
+func (s suite) protectDatabase(ctx context.Context) error {
+	return errors.Join(s.expect(ctx, createDatabase, "pod/stranger created"), s.expect(ctx, createPolicy, "/db created"))
+}
+
 // enforcePolicies switches the enforcement on in the running cluster.
 func (s suite) enforcePolicies(ctx context.Context) error {
-	if err := s.vm.ImportPolicyEngine(ctx, s.World.Assets(), engineImage); err != nil {
-		return err
-	}
-	if _, err := s.vm.Run(ctx, nameEngineImage); err != nil {
-		return err
-	}
 	if err := s.Show(ctx, `sed -i 's/^cluster:/&\n  networkPolicy: true/' cluster.yaml`, apply); err != nil {
-		return err
-	}
-	if err := s.expect(ctx, createDatabase, "pod/stranger created"); err != nil {
 		return err
 	}
 	return s.expect(ctx, createPolicy, "/db created")
@@ -74,7 +62,7 @@ func (s suite) failClosed(ctx context.Context) error {
 	return errors.Join(err, s.checkPolicies(ctx))
 }
 
-// refusePolicies switches the enforcement off again.
+// refusePolicies switches the enforcement off.
 func (s suite) refusePolicies(ctx context.Context) error {
 	if err := s.expect(ctx, "kubectl delete networkpolicy db", "deleted"); err != nil {
 		return err

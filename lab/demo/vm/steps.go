@@ -35,10 +35,13 @@ func (s suite) checkHost(ctx context.Context) error {
 }
 
 func (s suite) install(ctx context.Context) error {
-	if err := s.WriteFile("cluster.yaml", s.World.Assets().Inventory(inventory)); err != nil {
+	if err := s.World.PushPolicyEngine(ctx, engineImage); err != nil {
 		return err
 	}
-	if err := s.Show(ctx, "cat cluster.yaml", apply); err != nil {
+	version := s.World.Assets().Version()
+	minor := version[1:strings.LastIndexByte(version, '.')]
+	adapt := `sed -i 's/^  version: .*/  version: "` + minor + `"\n  imageRepository: registry.k8s.io/' cluster.yaml`
+	if err := s.Show(ctx, "kubeinit init "+kubelab.SudoUser+"@192.168.10.110", adapt, apply); err != nil {
 		return err
 	}
 	return s.expect(ctx, createWorkload, "service/web exposed")

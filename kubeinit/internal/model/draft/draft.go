@@ -21,6 +21,8 @@ type Machine struct {
 	Hostname string
 	// Large says that the machine has the CPUs and the memory for a control plane.
 	Large bool
+	// Queues says that its kernel can hand packets to the NetworkPolicy engine.
+	Queues bool
 	// Networks are the prefixes of its addresses and routes, except default routes.
 	Networks []netip.Prefix
 	// Site is the same number for machines that are close together.
@@ -56,6 +58,8 @@ type Draft struct {
 	hosts                 []inventory.Host
 	sites                 []string // the names of the sites
 	podSupernet, services netip.Prefix
+	// NoQueues are the hosts that keep the cluster from enforcing NetworkPolicies; see Machine.Queues.
+	NoQueues []string
 	// APIs are the addresses at which the workstation reaches the control planes, as far as they are known.
 	APIs []string
 	// BackupKey is the age public key to which scheduled backups are encrypted. Without it, the inventory has none.
@@ -125,6 +129,9 @@ func New(cluster string, machines []Machine) (*Draft, error) {
 		}
 		if !isPlane || len(machines)-len(planes) < minWorkers {
 			h.Roles = append(h.Roles, inventory.Worker)
+		}
+		if !m.Queues {
+			d.NoQueues = append(d.NoQueues, name)
 		}
 		d.hosts = append(d.hosts, h)
 	}

@@ -20,6 +20,9 @@ func (d *Draft) Text() []byte {
 	line("  source: packages")
 	line("  packageRepository: https://pkgs.k8s.io")
 	line("  encryptSecrets: true")
+	if len(d.NoQueues) == 0 {
+		line("  networkPolicy: true # without this key, the API refuses NetworkPolicies")
+	}
 	if d.BackupKey != "" {
 		line("  backup: {recipients: [%s]} # each control plane saves a backup every day", d.BackupKey)
 	}

@@ -39,3 +39,6 @@ var table = []Need{
 	{Kind: Controller, Name: "memory", Why: "kubelet limits memory with it", Source: kubeadmSystem},
 	{Kind: Controller, Name: "pids", Why: "kubelet limits processes with it", Source: kubeadmSystem},
 }
+
+// PolicyModule is the kernel module that hands packets to the NetworkPolicy engine. Only a cluster with that engine needs it.
+const PolicyModule = "nft_queue"

@@ -9,6 +9,7 @@ import (
 	"maps"
 	"os"
 	"slices"
+	"strings"
 	"sync"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
@@ -17,6 +18,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/draft"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/needs"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight/facts"
 )
@@ -72,6 +74,10 @@ func (o *Init) Run(ctx context.Context, c Console, show func(text []byte)) (err 
 	if slices.ContainsFunc(machines, func(m draft.Machine) bool { return draft.IsAlias(m.SSH.Address) }) {
 		c.Warn("neither kubectl nor the mesh can use an alias of ssh_config; " +
 			"for hosts with a public address, write that address into ssh.address, and the key file into ssh.key")
+	}
+	if len(d.NoQueues) > 0 {
+		c.Warn(fmt.Sprintf("the kernel of %s lacks the module %s, so the cluster will refuse NetworkPolicies; "+
+			"to enforce them, install that module, and set networkPolicy: true in %s", strings.Join(d.NoQueues, ", "), needs.PolicyModule, o.File))
 	}
 	if len(d.APIs) == 0 { // no address is known at which the workstation reaches a control plane
 		c.Warn("kubectl will not reach the API from this workstation; set expose: [api] and externalNames: [ADDRESS] in " + o.File)
@@ -156,7 +162,7 @@ func inspectMachines(ctx context.Context, logins *inventory.Inventory, hosts map
 	var machines []draft.Machine
 	for _, h := range logins.Hosts {
 		f := gathered[h.Name]
-		m := draft.Machine{SSH: h.SSH, Hostname: f.Hostname, Large: preflight.SuitsControlPlane(f)}
+		m := draft.Machine{SSH: h.SSH, Hostname: f.Hostname, Large: preflight.SuitsControlPlane(f), Queues: f.HasModule(needs.PolicyModule)}
 		// The machine's networks are the prefixes of its addresses, and of all its routes except default routes.
 		for _, a := range f.Addresses {
 			m.Networks = append(m.Networks, a.Prefix)

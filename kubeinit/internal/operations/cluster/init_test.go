@@ -75,6 +75,17 @@ func TestInitWritesAnInventoryFromWhatItMeasures(t *testing.T) {
 	}
 }
 
+func TestInitLeavesPoliciesToTheRefusalIfAKernelCannotEnforceThem(t *testing.T) {
+	file, warnings, err := runInit(t, "module\tnft_queue missing\n", "203.0.113.10")
+	if err != nil {
+		t.Fatal(err)
+	}
+	inv, err := ReadInventory(file)
+	if err != nil || inv.Cluster.NetworkPolicy || !strings.Contains(warnings, "server1 lacks the module nft_queue") {
+		t.Errorf("the inventory is %+v (%v), with the warnings %q", inv, err, warnings)
+	}
+}
+
 func TestInitRefusesANodeOfACluster(t *testing.T) {
 	file, _, err := runInit(t, "member\tjournal\n", "203.0.113.10")
 	if _, statErr := os.Stat(file); err == nil || !strings.Contains(err.Error(), "a node of a cluster already") || statErr == nil {

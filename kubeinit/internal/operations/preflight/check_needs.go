@@ -52,9 +52,13 @@ func (k *hostChecker) checkKernel() {
 		}
 	}
 	for _, m := range needs.Names(all, needs.Module) {
-		if s := k.facts.Modules[m]; s != "present" && s != "loadable" {
+		if !k.facts.HasModule(m) {
 			k.addf(check.ModuleMissing, SeverityError, withModule(k.facts, m), "has a kernel without the module %s", m)
 		}
+	}
+	if k.inv.Cluster.NetworkPolicy && !k.facts.HasModule(needs.PolicyModule) {
+		k.addf(check.ModuleMissing, SeverityError, withModule(k.facts, needs.PolicyModule)+"   # or delete networkPolicy from the inventory",
+			"has a kernel without the module %s, which the enforcement of NetworkPolicies needs", needs.PolicyModule)
 	}
 	// Only the highest version that the kernel lacks is reported, because that is the version to install.
 	for _, n := range slices.Backward(all) {

@@ -281,6 +281,10 @@ func TestFindings(t *testing.T) {
 		{"kernel too old for kubeadm", func(x *scenario) {
 			x.facts("node01").Kernel, x.inv.Cluster.KubeProxy.Mode = "4.18.0-553.el8", inventory.KubeProxyIPTables
 		}, "kernel-old", warning, "node01", "want 4.19 or later", "install a kernel"},
+		{"policies without a queue", func(x *scenario) {
+			x.inv.Cluster.NetworkPolicy = true
+			x.facts("node01").Modules["nft_queue"] = "missing"
+		}, "module-missing", fault, "node01", "NetworkPolicies", "modprobe nft_queue"},
 		{"module missing", func(x *scenario) { x.facts("node01").Modules["overlay"] = "missing" }, "module-missing", fault, "node01", "overlay", "modprobe overlay"},
 		{"package missing", func(x *scenario) { delete(x.facts("node01").Versions, "runc") }, "package-missing", fault, "node01", "no runc", "apt-get install runc"},
 		{"minimal image", func(x *scenario) { delete(x.facts("node01").Versions, "losetup") }, "package-missing", fault, "node01", "no losetup: kubelet attaches block volumes", "apt-get install mount"},

@@ -545,7 +545,7 @@ func TestFactsOfARealHost(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if f.Hostname != "m1" || f.CPUs < 1 || f.Memory < 1<<20 || f.Kernel == "" || f.DiskFree == 0 || f.PID1 == "" || len(f.Modules) != 4 {
+	if f.Hostname != "m1" || f.CPUs < 1 || f.Memory < 1<<20 || f.Kernel == "" || f.DiskFree == 0 || f.PID1 == "" || len(f.Modules) != 5 {
 		t.Errorf("facts %s", mustJSON(t, f))
 	}
 	if nodeMAC(l.inv.Host("m1"), f) == "" {

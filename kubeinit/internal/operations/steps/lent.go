@@ -56,9 +56,6 @@ func LentNode(in Input) ([]phase.Step, error) {
 	if o.Invitation != nil { // The invitation is redeemed early, so that a refusal leaves little to roll back.
 		b.steps.Add(phase.Mesh, h.Name, "invitation", lent.Redemption{Redeemer: lent.NewRedeemer(o.Invitation, config.Servers())})
 	}
-	if in.Inventory.Cluster.NetworkPolicy {
-		b.steps.Add(phase.Prepare, h.Name, "nft_queue", checkNFQueue())
-	}
 	b.prepare(h)
 	b.proxy(h)
 	node := b.node(h)

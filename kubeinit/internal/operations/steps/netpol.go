@@ -49,13 +49,10 @@ func engineImage(c *inventory.Cluster) string {
 }
 
 // preparePolicies adds the steps of phase.Prepare for a node of a cluster that enforces NetworkPolicies. A new node gets
-// podnet.PolicyService before its first pod. A node that may have pods gets it only when the engine runs.
+// podnet.PolicyService before its first pod. A node that may have pods gets it only when the engine runs, which is so
+// before a lent node learns of the enforcement.
 func (b *Builder) preparePolicies(h *inventory.Host) {
-	if !b.in.Inventory.Cluster.NetworkPolicy {
-		return
-	}
-	b.steps.Add(phase.Prepare, h.Name, "nft_queue", checkNFQueue())
-	if b.in.NotJoined[h.Name] {
+	if b.in.Inventory.Cluster.NetworkPolicy && (b.in.NotJoined[h.Name] || b.in.Owner != nil) {
 		b.ownedTable(phase.Prepare, h, podnet.PolicyService, podnet.PolicyFiles())
 	}
 }
@@ -84,7 +81,8 @@ func (b *Builder) networkPolicy(after string) {
 	}
 	stopped := b.stopPolicyServices(after)
 	isSkipped := func(h *inventory.Host) bool { return b.in.Skipped[h.Name] }
-	if slices.ContainsFunc(b.in.Inventory.Nodes(), isSkipped) { // A skipped node may still need the engine.
+	// This run cannot stop the service on a skipped or a lent node, whose pods would be cut off without the engine.
+	if slices.ContainsFunc(b.in.Inventory.Nodes(), isSkipped) || len(b.in.Decisions.Lent) > 0 {
 		return
 	}
 	kinds := []string{"daemonset", "serviceaccount", "clusterrolebinding", "clusterrole"}
@@ -175,19 +173,6 @@ metadata: {name: ` + refusal + `, labels: {` + managedBy + `: kubeinit}}
 spec: {policyName: ` + refusal + `, validationActions: [Deny]}
 `
 )
-
-// checkNFQueue returns a check that the kernel has the module nft_queue, which hands packets to the engine. The check does
-// not load the module, because nft does so.
-func checkNFQueue() phase.Action {
-	return action.Check{Name: "kernel with nft_queue", Test: func(ctx context.Context, h host.Host) error {
-		_, err := h.Run(ctx, host.Command{Args: []string{"modprobe", "--dry-run", "--quiet", "nft_queue"}})
-		if _, ran := errors.AsType[*host.ExitError](err); ran {
-			return cli.Hint(fmt.Errorf("%s: the kernel has no module nft_queue, which NetworkPolicy enforcement needs", h.Name()),
-				"a kernel of the distribution with all its modules (linux-modules-extra, kernel-modules-extra), or no networkPolicy in the inventory")
-		}
-		return err
-	}}
-}
 
 // engineObjects are the engine's ServiceAccount, RBAC rules and DaemonSet.
 func engineObjects(image string) []byte {

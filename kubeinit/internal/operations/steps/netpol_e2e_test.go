@@ -8,6 +8,7 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -102,6 +103,10 @@ try booted
 timeout 8 wget -qO /dev/null http://10.128.16.2/ && echo "the node reaches its pod"
 start "$@"
 try running
+queued() { read -r _ _ _ _ _ _ _ packets _ </proc/net/netfilter/nfnetlink_queue; echo $packets; }
+first=$(queued)
+ip netns exec other bash -c 'for _ in $(seq 20); do echo; sleep 0.2; done >/dev/udp/10.128.32.99/9'
+echo "the engine saw $(($(queued) - first)) of 20 unanswered datagrams"
 nft flush ruleset; /etc/kubeinit/podnet up
 try flushed
 kill $!; wait $! || true
@@ -242,6 +247,9 @@ func TestEngineEnforcesNetworkPoliciesOnOurPodNetwork(t *testing.T) {
 	l.must(err)
 	if !strings.Contains(out, "the node reaches its pod") {
 		t.Error("the kubelet's probes would fail while the engine is down")
+	}
+	if !regexp.MustCompile("the engine saw [1-9] of 20").MatchString(out) {
+		t.Error("a stream in one direction does not leave the engine after its first packets")
 	}
 	for flow, allowed := range policyFlows {
 		stages := map[string]bool{"before": true, "booted": false, "running": allowed, "flushed": allowed, "stopped": false, "killed": false}

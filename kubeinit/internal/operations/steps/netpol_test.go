@@ -72,4 +72,19 @@ func TestEngineIsRemovedOnlyWhenNoNodeNeedsIt(t *testing.T) {
 	if _, found := needsByStep(t, in)[engineStep]; found {
 		t.Error("the engine is removed while a node is skipped")
 	}
+	if _, found := needsByStep(t, newLending(t))[engineStep]; found {
+		t.Error("the engine is removed while a node is lent")
+	}
+}
+
+func TestLentNodeFailsClosedBeforeItJoins(t *testing.T) {
+	in := newLending(t)
+	enforcePolicies(in.Inventory)
+	all, err := ownerSteps(invitationText(t, in, "lab7"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if !slices.ContainsFunc(all, func(s phase.Step) bool { return s.ID == "prepare/lab7/policies-service" }) {
+		t.Error("a lent node allows all traffic while its engine is down")
+	}
 }

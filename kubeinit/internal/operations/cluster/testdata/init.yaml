@@ -6,6 +6,7 @@ cluster:
   source: packages
   packageRepository: https://pkgs.k8s.io
   encryptSecrets: true
+  networkPolicy: true # without this key, the API refuses NetworkPolicies
   backup: {recipients: [KEY]} # each control plane saves a backup every day
   podSupernet: 10.64.0.0/14 # no host, not even a later one, may have a network in this range
   # The API (TCP 6443) answers at externalNames, for kubectl. With [], Kubernetes answers only in the mesh.

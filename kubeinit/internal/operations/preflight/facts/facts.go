@@ -106,6 +106,11 @@ type Facts struct {
 	RouteSets []string `json:"routeSets,omitempty"`
 }
 
+// HasModule reports whether the kernel has one of Modules, or can load it.
+func (f *Facts) HasModule(name string) bool {
+	return f.Modules[name] == "present" || f.Modules[name] == "loadable"
+}
+
 // Containerd is a part of the output of containerd config dump.
 type Containerd struct {
 	Error       string   `json:"error,omitempty"` // why the configuration does not load

@@ -122,7 +122,7 @@ for p in containerd runc kubelet kubeadm kubectl conntrack ethtool losetup mount
 	*) $p --version ;;
 	esac 2>/dev/null
 done
-for m in overlay br_netfilter nf_tables nf_conntrack; do
+for m in overlay br_netfilter nf_tables nf_conntrack nft_queue; do
 	state=missing
 	if [ -d /sys/module/$m ]; then
 		state=present

@@ -92,7 +92,9 @@ end	1
 		Versions: map[string]string{
 			"containerd": "2.1.4", "runc": "1.3.0", "kubelet": "1.37.2", "kubeadm": "1.37.2", "kubectl": "1.37.2", "conntrack": "1.4.7", "losetup": "2.41", "mount": "2.41", "cp": "0.0.30", "nft": "",
 		},
-		Modules:   map[string]string{"overlay": "present", "br_netfilter": "loadable", "nf_tables": "present", "nf_conntrack": "present"},
+		Modules: map[string]string{
+			"overlay": "present", "br_netfilter": "loadable", "nf_tables": "present", "nf_conntrack": "present", "nft_queue": "loadable",
+		},
 		Units:     map[string]Unit{"containerd": {"active", "enabled"}, "kubelet": {"inactive", "enabled"}, "systemd-timesyncd": {"active", "enabled"}, "firewalld": {"active", "enabled"}},
 		Leftovers: []string{"/etc/kubernetes/admin.conf"}, Ours: true,
 		Mesh: &Mesh{

@@ -91,6 +91,7 @@ module	overlay present
 module	br_netfilter loadable
 module	nf_tables present
 module	nf_conntrack present
+module	nft_queue loadable
 unit	containerd active enabled
 unit	kubelet inactive enabled
 unit	systemd-timesyncd active enabled
