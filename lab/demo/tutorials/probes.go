@@ -32,7 +32,7 @@ const probeTimeout = 2 * time.Second
 
 // probePorts connects to all hosts from the workstation and from the stranger. The stranger also routes the first node address to
 // the founder, as any neighbour in a provider's LAN can. exposed are the ports that the inventory opens. Those ports and that of SSH
-// must answer at the founder's public address, and other ports must answer nowhere.
+// must answer at the founder's public address, and other ports must answer nowhere. Nothing may answer at the node address.
 func (m *machines) probePorts(ctx context.Context, exposed []uint16) error {
 	stranger := m.Net().Host(kubelab.Stranger)
 	nodeAddress := netip.MustParseAddr("10.77.0.1")
@@ -53,7 +53,7 @@ func (m *machines) probePorts(ctx context.Context, exposed []uint16) error {
 				mu.Lock()
 				defer mu.Unlock()
 				switch {
-				case err == nil && !slices.Contains(allowed, port):
+				case err == nil && (to == nodeAddress || !slices.Contains(allowed, port)):
 					errs = append(errs, fmt.Errorf("%s is exposed to the %s", target, from))
 				case err != nil && slices.Contains(required, port):
 					errs = append(errs, fmt.Errorf("%s does not answer the %s: %w", target, from, err))
@@ -68,7 +68,7 @@ func (m *machines) probePorts(ctx context.Context, exposed []uint16) error {
 		required := []uint16{sshPort}
 		if h.Name() == founder {
 			required = allowed
-			probe(kubelab.Stranger, nodeAddress, sshPort)
+			probe(kubelab.Stranger, nodeAddress)
 		}
 		probe(kubelab.Stranger, m.address(h.Name()), required...)
 		probe(m.Operator().Net().Name(), m.address(h.Name()), required...)
