@@ -33,9 +33,11 @@ var queries = map[string]string{
 	"upgrade":                  "upgrading/",
 	"uninstall":                "install/",
 
-	// These two have failed in a trial of the site.
+	// These have failed in trials of the site.
 	"allow port":      "policy/",
 	"getting started": "tutorial/",
+	"add a new site":  "operations/",
+	"tunnel is down":  "troubleshooting/",
 }
 
 func TestSearchHasTheGuideAmongItsFirstThreeHits(t *testing.T) {

@@ -46,7 +46,8 @@ func writeConfig(notes io.Writer, output string, config []byte, keys []newFile) 
 			return err
 		}
 		if err = outfile.Create(name, f.data, mode); errors.Is(err, os.ErrExist) {
-			return cli.Hint(fmt.Errorf("%s %w; nothing was written", name, errFileExists), "use another -o FILE, in an empty directory")
+			return cli.Hint(fmt.Errorf("%s %w; nothing was written", name, errFileExists),
+				"use another -o FILE, in an empty directory; then copy its entries and keys into the configuration that you have")
 		}
 		if err != nil {
 			return err

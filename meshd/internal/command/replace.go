@@ -96,7 +96,7 @@ func replacementEffects(t *target, machines []core.Member, policy core.Policy) [
 	effects := []string{
 		fmt.Sprintf("The old %s %s and renews its certificate until the new one runs.", old.Gateway, state),
 		when(len(machines) > 1, "Another machine has joined under this name and has not run yet. Wipe it: this ticket does not revoke it."),
-		"The new machine gets its own ID and overlay address. These stay on the old one; copy what you need:",
+		"The new machine gets its own ID and overlay address. The ticket does not bring these; copy them, or make them again:",
 		"  /etc/meshd, with meshd.yaml and the keys of OpenVPN routers",
 		"  wireguard-*.key and openvpn-*.time in the state directory; without them WireGuard peers need new configurations",
 		"  its route sets (meshd routeset list --json) and its audit log (meshd events)",

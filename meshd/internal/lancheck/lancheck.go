@@ -53,6 +53,7 @@ func warning(unrouted []netip.Prefix, connected []network, gateway string) strin
 	}
 	return fmt.Sprintf("no interface and no route of this machine leads to %s, which it announces: is it mistyped? It has %s. "+
 		"If it lies behind the default router, add a route for it through that router. "+
+		"If it lies behind an OpenVPN or WireGuard router, add that router to meshd.yaml. "+
 		"A server without a LAN needs an address, also at boot: %s. "+
 		"To have another prefix granted, run on an issuer: meshd grants add %s CIDR. "+
 		`If it stands for a LAN that another site has too, put "map: {LAN_PREFIX: %s}" into meshd.yaml (docs/routing.md#overlapping-lans)`,

@@ -19,6 +19,7 @@ func TestPrefixThatLeadsNowhereIsNamed(t *testing.T) {
 	lost := without(append(found, prefix("192.168.21.0/24")), slices.Values(have))
 	want := "no interface and no route of this machine leads to 192.168.21.0/24, which it announces: is it mistyped? It has 192.168.20.0/24 on eth1, 10.9.0.0/16 on eth2. " +
 		"If it lies behind the default router, add a route for it through that router. " +
+		"If it lies behind an OpenVPN or WireGuard router, add that router to meshd.yaml. " +
 		"A server without a LAN needs an address, also at boot: ip address add 192.168.21.1/32 dev lo. " +
 		"To have another prefix granted, run on an issuer: meshd grants add gw-20 CIDR. " +
 		`If it stands for a LAN that another site has too, ` +
