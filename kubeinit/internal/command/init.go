@@ -29,14 +29,11 @@ other lines.`,
 			}
 			out := cmd.OutOrStdout()
 			if add {
-				for _, target := range args {
-					added, err := cluster.AddHost(cmd.Context(), console(cmd), o.File, target)
-					if err != nil {
-						return err
-					}
-					fmt.Fprint(out, added)
+				added, err := cluster.AddHosts(cmd.Context(), console(cmd), o.File, args)
+				if err != nil {
+					return err
 				}
-				fmt.Fprintf(out, "\nadded to %s; read it, and then run:\n  kubeinit apply%s\n", o.File, fileFlag)
+				fmt.Fprintf(out, "%s\nadded to %s; read it, and then run:\n  kubeinit apply%s\n", added, o.File, fileFlag)
 				return nil
 			}
 			o.Targets = args

@@ -71,13 +71,15 @@ func appendItem(text []byte, key, item string) ([]byte, error) {
 		for isBlankOrComment(lines[end-1]) {
 			end--
 		}
-		line := strings.Repeat(" ", list.Column-1) + item + "\n"
+		lineEnd := lines[0][len(strings.TrimRight(lines[0], "\r\n")):]
+		line := strings.Repeat(" ", list.Column-1) + item + lineEnd
 		return []byte(strings.Join(slices.Insert(lines, end, line), "")), nil
 	}
 	return nil, fmt.Errorf("the list %s is in brackets", key)
 }
 
+// isBlankOrComment also accepts the marker that ends a document.
 func isBlankOrComment(line string) bool {
 	line = strings.TrimSpace(line)
-	return line == "" || line[0] == '#'
+	return line == "" || line[0] == '#' || line == "..."
 }

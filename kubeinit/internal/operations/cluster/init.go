@@ -110,18 +110,27 @@ func (o *Init) check() (*inventory.Inventory, error) {
 	if len(o.Targets) == 0 || len(o.Targets) > draft.MaxMachines {
 		return nil, fmt.Errorf("want the addresses of 1 to %d machines", draft.MaxMachines)
 	}
-	logins := &inventory.Inventory{Cluster: inventory.Cluster{Name: o.Name, DNSDomain: inventory.DefaultDNSDomain}}
-	for _, target := range o.Targets {
+	hosts, err := parseTargets(o.Targets)
+	return &inventory.Inventory{Cluster: inventory.Cluster{Name: o.Name, DNSDomain: inventory.DefaultDNSDomain}, Hosts: hosts}, err
+}
+
+// parseTargets returns a host for each [USER@]ADDRESS[:PORT], which is also its name.
+func parseTargets(targets []string) (hosts []inventory.Host, err error) {
+	for _, target := range targets {
 		ssh, err := draft.ParseTarget(target)
 		if err != nil {
 			return nil, err
 		}
-		if slices.ContainsFunc(logins.Hosts, func(h inventory.Host) bool { return h.SSH.Address == ssh.Address && h.SSH.Port == ssh.Port }) {
+		if slices.ContainsFunc(hosts, hasLogin(ssh)) {
 			return nil, fmt.Errorf("%s is named twice", target)
 		}
-		logins.Hosts = append(logins.Hosts, inventory.Host{Name: target, SSH: ssh})
+		hosts = append(hosts, inventory.Host{Name: target, SSH: ssh})
 	}
-	return logins, nil
+	return hosts, nil
+}
+
+func hasLogin(ssh inventory.SSH) func(inventory.Host) bool {
+	return func(h inventory.Host) bool { return h.SSH.Address == ssh.Address && h.SSH.Port == ssh.Port }
 }
 
 // withLoginHint gives a failed login a hint, unless the error has a hint of its own.

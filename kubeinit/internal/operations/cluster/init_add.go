@@ -8,6 +8,7 @@ import (
 	"io"
 	"maps"
 	"os"
+	"slices"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/internal/system/outfile"
@@ -16,23 +17,22 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 )
 
-// AddHost adds the machine at target, which is [USER@]ADDRESS[:PORT], to an inventory as a worker. It returns the new lines,
-// and changes nothing on the machine.
-func AddHost(ctx context.Context, c Console, file, target string) (added string, err error) {
-	ssh, err := draft.ParseTarget(target)
-	if err != nil {
-		return "", cli.Usage(err)
-	}
+// AddHosts adds the machines at targets, each [USER@]ADDRESS[:PORT], to an inventory as workers: all of them, or none. It
+// returns the new lines, and changes nothing on the machines.
+func AddHosts(ctx context.Context, c Console, file string, targets []string) (added string, err error) {
 	inv, err := ReadInventory(file)
 	if err != nil {
 		return "", err
 	}
-	for _, h := range inv.Hosts {
-		if h.SSH.Address == ssh.Address && h.SSH.Port == ssh.Port {
-			return "", cli.Usage(fmt.Errorf("%s has %s already, as %s", file, target, h.Name))
+	logins := &inventory.Inventory{Cluster: inv.Cluster}
+	if logins.Hosts, err = parseTargets(targets); err != nil {
+		return "", cli.Usage(err)
+	}
+	for _, login := range logins.Hosts {
+		if i := slices.IndexFunc(inv.Hosts, hasLogin(login.SSH)); i >= 0 {
+			return "", cli.Usage(fmt.Errorf("%s has %s already, as %s", file, login.Name, inv.Hosts[i].Name))
 		}
 	}
-	logins := &inventory.Inventory{Cluster: inv.Cluster, Hosts: []inventory.Host{{Name: target, SSH: ssh}}}
 	hosts, closeAll, err := c.Connect(logins)
 	if err != nil {
 		return "", err
@@ -43,11 +43,26 @@ func AddHost(ctx context.Context, c Console, file, target string) (added string,
 	if err != nil {
 		return "", err
 	}
-	site := nearSite(ctx, inv, hosts[target], c.Warn)
+	old, err := os.ReadFile(file)
+	if err != nil {
+		return "", err
+	}
+	text := old
+	for i, m := range machines {
+		var lines string
+		text, lines, err = draft.AddWorker(text, inv, m, nearSite(ctx, inv, hosts[targets[i]], c.Warn))
+		if err == nil {
+			inv, err = inventory.Parse(file, text)
+		}
+		if err != nil {
+			return "", cli.Faults(cli.Hint(fmt.Errorf("%s is unchanged: %w", file, err), "add the host by hand"))
+		}
+		added += lines
+	}
 	if ctx.Err() != nil {
 		return "", context.Cause(ctx)
 	}
-	return addWorker(file, machines[0], site)
+	return added, replaceInventory(file, old, text)
 }
 
 // nearSite returns the first site with mesh: node that is within siteRTT of a machine, or "".
@@ -68,26 +83,13 @@ func nearSite(ctx context.Context, inv *inventory.Inventory, machine host.Host, 
 	return ""
 }
 
-// addWorker writes a machine into the inventory, unless the result would be invalid. It returns the new lines.
-func addWorker(file string, m draft.Machine, site string) (string, error) {
-	old, err := os.ReadFile(file)
-	info, statErr := os.Stat(file)
-	if err := errors.Join(err, statErr); err != nil {
-		return "", err
-	}
-	var text []byte
-	var added string
-	inv, err := inventory.Parse(file, old)
-	if err == nil {
-		text, added, err = draft.AddWorker(old, inv, m, site)
-	}
-	if err == nil {
-		_, err = inventory.Parse(file, text)
-	}
+// replaceInventory writes text to a file that still has the content old.
+func replaceInventory(file string, old, text []byte) error {
+	info, err := os.Stat(file)
 	if err != nil {
-		return "", cli.Faults(cli.Hint(fmt.Errorf("%s is unchanged: %w", file, err), "add the host by hand"))
+		return err
 	}
-	return added, outfile.Replace(outfile.Resolve(file), text, info.Mode().Perm(), func(r io.Reader) error {
+	return outfile.Replace(outfile.Resolve(file), text, info.Mode().Perm(), func(r io.Reader) error {
 		now, err := io.ReadAll(r)
 		if err == nil && !bytes.Equal(now, old) {
 			return errors.New("was changed meanwhile")

@@ -25,7 +25,13 @@ import (
 func runInit(t *testing.T, moreFacts string, targets ...string) (file, warnings string, err error) {
 	t.Helper()
 	var out strings.Builder
-	c := newSite(t, "1.36").console(&out)
+	o := Init{File: filepath.Join(t.TempDir(), "cluster.yaml"), Name: "planet", Targets: targets}
+	err = o.Run(t.Context(), freshMachines(t, moreFacts, &out), func([]byte) {})
+	return o.File, out.String(), err
+}
+
+func freshMachines(t *testing.T, moreFacts string, out *strings.Builder) Console {
+	c := newSite(t, "1.36").console(out)
 	c.Connect = func(logins *inventory.Inventory) (map[string]host.Host, func() error, error) {
 		hosts := map[string]host.Host{}
 		for i, h := range logins.Hosts {
@@ -44,9 +50,7 @@ func runInit(t *testing.T, moreFacts string, targets ...string) (file, warnings 
 		}
 		return hosts, func() error { return nil }, nil
 	}
-	o := Init{File: filepath.Join(t.TempDir(), "cluster.yaml"), Name: "planet", Targets: targets}
-	err = o.Run(t.Context(), c, func([]byte) {})
-	return o.File, out.String(), err
+	return c
 }
 
 func fakeRTT(from, to string) hosttest.Result {
@@ -83,6 +87,21 @@ func TestInitLeavesPoliciesToTheRefusalIfAKernelCannotEnforceThem(t *testing.T) 
 	inv, err := ReadInventory(file)
 	if err != nil || inv.Cluster.NetworkPolicy || !strings.Contains(warnings, "server1 lacks the module nft_queue") {
 		t.Errorf("the inventory is %+v (%v), with the warnings %q", inv, err, warnings)
+	}
+}
+
+func TestInitAddsAllHostsOrNone(t *testing.T) {
+	file, _, err := runInit(t, "", "203.0.113.10")
+	if err != nil {
+		t.Fatal(err)
+	}
+	c := freshMachines(t, "", new(strings.Builder))
+	if _, err := AddHosts(t.Context(), c, file, []string{"198.51.100.9", "nobody@198.51.100.10"}); err == nil {
+		t.Error("a host without a login is accepted")
+	}
+	added, err := AddHosts(t.Context(), c, file, []string{"198.51.100.9", "198.51.100.10"})
+	if err != nil || strings.Count(added, "site: site2") != 2 {
+		t.Errorf("added %q: %v", added, err)
 	}
 }
 
