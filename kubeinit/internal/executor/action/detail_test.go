@@ -534,6 +534,8 @@ func TestDiffIsShort(t *testing.T) {
 			"@@ -1,4 +1,4 @@\n-a\n+A\n 1\n 2\n 3\n@@ -6,4 +6,4 @@\n 5\n 6\n 7\n-b\n+B",
 		},
 		{"last newline", "a\n", "a", "@@ -1,1 +1,1 @@\n-a\n+a\n\\ No newline at end of file"},
+		{"password of a registry", "password = 'x'\n", "password = 'x'\na\n", "@@ -1,1 +1,2 @@\n password = (secret)\n+a"},
+		{"password of a proxy", "", "http://anna:x@proxy:3128\n", "@@ -0,0 +1,1 @@\n+http://anna:(secret)@proxy:3128"},
 		{"emptied", "a\n", "", "@@ -1,1 +0,0 @@\n-a"},
 		{"too many lines", "", long, "@@ -0,0 +1,900 @@\n" + strings.Repeat("+line\n", 39) + "… 861 more lines"},
 		{"too long", "", long + long, "1800 lines instead of 0, sha256 01f1c4e41b5a9a0c"},

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"crypto/sha256"
 	"fmt"
+	"regexp"
 	"strings"
 	"unicode/utf8"
 
@@ -32,9 +33,16 @@ func diff(old, fresh []byte) string {
 	}
 	const header = 3 // the lines that name the two files
 	text := string(unified.Diff("old", old, "new", fresh))
+	text = urlPassword.ReplaceAllString(secretValue.ReplaceAllString(text, "$1(secret)"), "$1(secret)@")
 	lines := strings.Split(strings.TrimSuffix(text, "\n"), "\n")[header:]
 	if more := len(lines) - diffLines; more > 0 {
 		lines = append(lines[:diffLines], fmt.Sprintf("… %d more lines", more))
 	}
 	return strings.Join(lines, "\n")
 }
+
+// The files of a host can have credentials, such as those of a registry or a proxy, and plans end up in logs.
+var (
+	secretValue = regexp.MustCompile(`(?i)((?:password|token|auth|authorization)['"]? *= *).+`)
+	urlPassword = regexp.MustCompile(`(://[^/:@\s]*:)[^/@\s]+@`)
+)
