@@ -3,6 +3,7 @@ package backup
 import (
 	"bytes"
 	"context"
+	"crypto/sha256"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -31,10 +32,12 @@ const (
 	Unit = "kubeinit-backup"
 	// ScheduleFile has a Schedule in JSON.
 	ScheduleFile = "/etc/kubeinit/backup.json"
-	// LastFile is written after each backup, and has the backup's size and path.
+	// LastFile is written after each backup, and has the backup's size and path. A second line has its SHA-256, unless an
+	// earlier release has saved the backup.
 	LastFile = journal.Dir + "/last-backup"
-	// LastIsIntact is a condition for a shell: the last backup exists, and has its size. The condition sets $file to the path.
-	LastIsIntact = `{ read -r size file <` + LastFile + ` && [ "$(stat -c %s "$file")" = "$size" ]; } 2>/dev/null`
+	// LastIsIntact is a condition for a shell: the last backup exists, and is unchanged. The condition sets $file to the path.
+	LastIsIntact = `{ read -r size file <` + LastFile + ` && [ "$(stat -c %s "$file")" = "$size" ] && sum=$(sed 1d ` + LastFile + `) &&
+	{ [ -z "$sum" ] || [ "$(sha256sum <"$file")" = "$sum  -" ]; }; } 2>/dev/null`
 )
 
 // TimeLayout is the time in the name of a backup.
@@ -115,18 +118,22 @@ func (s Schedule) isDue(lastFile string) bool {
 
 // lastFileContent returns the content of LastFile for a backup.
 func lastFileContent(file string) ([]byte, error) {
-	info, err := os.Stat(file)
+	f, err := os.Open(file)
 	if err != nil {
 		return nil, err
 	}
-	return fmt.Appendln(nil, info.Size(), file), nil
+	defer f.Close()
+	sum := sha256.New()
+	size, err := io.Copy(sum, f)
+	return fmt.Appendf(nil, "%d %s\n%x\n", size, file, sum.Sum(nil)), err
 }
 
-// isIntact reports whether the backup that lastFile names exists, and has the noted size. LastIsIntact is the same check
+// isIntact reports whether the backup that lastFile names exists, and is unchanged. LastIsIntact is the same check
 // for a shell.
 func isIntact(lastFile string) bool {
 	noted, _ := os.ReadFile(lastFile) // after an error the text is empty, and names no file
-	_, file, _ := strings.Cut(strings.TrimSpace(string(noted)), " ")
+	line, _, _ := strings.Cut(string(noted), "\n")
+	_, file, _ := strings.Cut(line, " ")
 	actual, err := lastFileContent(file)
 	return err == nil && bytes.Equal(actual, noted)
 }

@@ -5,8 +5,10 @@ import (
 	"io"
 	"net/netip"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -65,9 +67,11 @@ func TestScheduleSavesWhenDueAndDeletesOnlyItsOwnOldest(t *testing.T) {
 		if _, err := Open(newest, key); err != nil {
 			t.Errorf("the last backup: %v", err)
 		}
-		must(0, os.Truncate(newest, 1000))
+		damaged := must(os.ReadFile(newest))
+		damaged[len(damaged)-1]++
+		must(0, os.WriteFile(newest, damaged, 0o600))
 		if got, err := after(1); err != nil || !slices.Equal(got, []string{"13", "14"}) {
-			t.Errorf("after a truncation: %q, %v", got, err)
+			t.Errorf("after damage that keeps the size: %q, %v", got, err)
 		}
 		s.changed = time.Now().Add(time.Minute)
 		if got, err := after(1); err != nil || !slices.Equal(got, []string{"14", "15"}) {
@@ -83,4 +87,22 @@ func TestScheduleSavesWhenDueAndDeletesOnlyItsOwnOldest(t *testing.T) {
 			}
 		}
 	})
+}
+
+func TestShellFindsADamagedBackup(t *testing.T) {
+	file, last := filepath.Join(t.TempDir(), "a backup"), filepath.Join(t.TempDir(), "last")
+	must(0, os.WriteFile(file, []byte("good"), 0o600))
+	noted := must(lastFileContent(file))
+	withoutSum, _, _ := bytes.Cut(noted, []byte("\n"))
+	for _, c := range []struct {
+		last, backup string
+		intact       bool
+	}{{string(noted), "good", true}, {string(noted), "evil", false}, {string(withoutSum) + "\n", "good", true}} {
+		must(0, os.WriteFile(last, []byte(c.last), 0o600))
+		must(0, os.WriteFile(file, []byte(c.backup), 0o600))
+		err := exec.CommandContext(t.Context(), "sh", "-c", strings.ReplaceAll(LastIsIntact, LastFile, last)).Run()
+		if (err == nil) != c.intact {
+			t.Errorf("%+v: %v", c, err)
+		}
+	}
 }

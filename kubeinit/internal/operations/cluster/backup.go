@@ -51,6 +51,9 @@ func (b *Backup) Run(ctx context.Context, c Console) error {
 		if errors.Is(err, backup.ErrNoData) {
 			return cli.Hint(err, "kubeinit apply builds a cluster; kubeinit restore rebuilds one from a backup")
 		}
+		if err == nil && len(to) == 0 && b.Identity == "" {
+			s.warnOfMissingKey()
+		}
 		if err == nil {
 			fmt.Fprintf(c.Out, "saved cluster %s from %s to %s\n", info.Cluster, info.Host, b.Out)
 		}
@@ -180,6 +183,10 @@ func (s *session) saveAutomaticBackup(ctx context.Context) (string, error) {
 	if err := os.MkdirAll(filepath.Dir(file), 0o700); err != nil {
 		return "", err
 	}
+	// The inventory's keys may be lost, and the user finds that out only when the cluster is gone.
+	if _, err := backupKey(s.console); err != nil {
+		return "", err
+	}
 	// An empty etcd must not prevent its own restore or reset, and the backup still saves the keys.
 	if _, err := s.saveBackup(ctx, backup.Destination{File: file, AllowEmpty: true}, ""); errors.Is(err, backup.ErrNoData) {
 		return "", nil
@@ -188,6 +195,22 @@ func (s *session) saveAutomaticBackup(ctx context.Context) (string, error) {
 	}
 	s.warn("saved a backup for kubeinit restore: " + file)
 	return file, nil
+}
+
+// warnOfMissingKey warns if the workstation has no key for the inventory's recipients.
+func (s *session) warnOfMissingKey() {
+	settings := s.inv.Cluster.Backup
+	file, err := identityFile(s.console.Env, "")
+	if settings == nil || err != nil {
+		return
+	}
+	if _, err := os.Stat(file); err == nil { // RecipientOf would generate a missing key
+		if own, _, _ := agekey.RecipientOf(file); slices.Contains(settings.Recipients, fmt.Sprint(own)) {
+			return
+		}
+	}
+	s.warn("the backups need a key of backup.recipients, and " + file + " is not such a key; " +
+		"make sure that you have one, or else add the public key of a new one to " + s.file)
 }
 
 func generatedKeyWarning(file string) string {
@@ -225,6 +248,7 @@ func (s *session) saveCurrentBackup(ctx context.Context) error {
 
 // finishWithBackup ends a run that has converged the cluster. A failure is only a warning, because the cluster is complete.
 func (s *session) finishWithBackup(ctx context.Context) {
+	s.warnOfMissingKey()
 	if s.consent.NoBackup {
 		return
 	}

@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
@@ -117,5 +118,27 @@ func TestStatusFindsOnlyTheBackupOfThisCluster(t *testing.T) {
 	setCA()
 	if got := s.currentBackup(t.Context()); got != nil {
 		t.Errorf("a later cluster of the same name has %v", got)
+	}
+}
+
+func TestWorkstationWithoutTheInventorysKeyIsWarnedAndGetsItsOwn(t *testing.T) {
+	s, out := newSite(t, "1.36").session(Consent{})
+	lost, err := age.GenerateX25519Identity()
+	if err != nil {
+		t.Fatal(err)
+	}
+	s.inv.Cluster.Backup = &inventory.Backup{Recipients: []string{lost.Recipient().String()}}
+	if s.warnOfMissingKey(); !strings.Contains(out.String(), "is not such a key") {
+		t.Errorf("warnings: %q", out)
+	}
+	_, _ = s.saveAutomaticBackup(t.Context()) // the hosts have no cluster, but the key comes first
+	to, _, err := s.defaultRecipients("")
+	if err != nil || len(to) != 2 {
+		t.Fatalf("a backup before a reset is for %v: %v", to, err)
+	}
+	out.Reset()
+	s.inv.Cluster.Backup.Recipients = []string{fmt.Sprint(to[1])}
+	if s.warnOfMissingKey(); out.Len() > 0 {
+		t.Errorf("with the key: %q", out)
 	}
 }

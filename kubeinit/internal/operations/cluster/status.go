@@ -17,6 +17,7 @@ func Status(ctx context.Context, c Console, file string, ignore []string, show f
 		if err != nil {
 			s.warn(err.Error()) // only the network tests need the decisions, and a finding says that they did not run
 		}
+		s.warnOfMissingKey()
 		w, err := thisWorkstation()
 		if err != nil {
 			return err

@@ -113,7 +113,7 @@ func (k *checker) checkHostOutput(h *inventory.Host, output string) {
 	switch {
 	case schedule == nil || !h.IsControlPlane(): // The host makes no scheduled backups.
 	case backupAge < 0:
-		k.add(check.BackupOverdue, fault, h.Name, "the last backup of "+h.Name+" in "+schedule.Directory+" is missing or truncated",
+		k.add(check.BackupOverdue, fault, h.Name, "the last backup of "+h.Name+" in "+schedule.Directory+" is missing or damaged",
 			k.kubeinit("apply"))
 	case backupAge > schedule.Every+backupNotice:
 		k.add(check.BackupOverdue, fault, h.Name, fmt.Sprintf("the last backup of %s is %.0f hours old", h.Name, backupAge.Hours()),
