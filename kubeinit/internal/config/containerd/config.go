@@ -127,6 +127,11 @@ func Render(c Config) ([]byte, error) {
 	settings["version"] = int64(schema)
 	all, onlyOurs := host.keys, len(host.keys) == 0
 	overlay(all, settings)
+	for _, path := range cgroupDrivers(all) { // The kubelet has the systemd driver for the pods of every runtime.
+		if lookUp(extra, path) == nil {
+			set(all, path, true)
+		}
+	}
 	switch {
 	case reflect.DeepEqual(host.all, all): // a new layout alone would restart containerd
 		return c.Existing, nil

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"reflect"
 	"slices"
 	"strings"
 
@@ -39,7 +40,7 @@ func readExisting(text, record []byte, extra table) (existing, error) {
 		return e, fmt.Errorf("%s: %w; correct the file, or delete it", where, err)
 	}
 	overlay(e.keys, e.all)
-	ours := slices.Concat(ownPaths(), paths(extra))
+	ours := slices.Concat(ownPaths(), cgroupDrivers(e.keys), paths(extra))
 	for line := range bytes.Lines(record) {
 		var path keyPath
 		if json.Unmarshal(line, &path) == nil && len(path) > 0 {
@@ -71,6 +72,26 @@ func ownPaths() (all []keyPath) {
 		all = append(all, paths(own)...)
 	}
 	return all
+}
+
+// cgroupDrivers returns the key SystemdCgroup of each runtime in a configuration that is based on runc, as NVIDIA's is.
+func cgroupDrivers(t table) (all []keyPath) {
+	for _, path := range paths(t) {
+		if last := len(path) - 1; path[last] == "runtime_type" && lookUp(t, path) == "io.containerd.runc.v2" {
+			all = append(all, append(path[:last], "options", "SystemdCgroup"))
+		}
+	}
+	return all
+}
+
+// Edited reports whether the present config.toml has a value of the host that the original file lacks. record is the content
+// of RecordFile. A file that does not load counts as edited.
+func Edited(original, present, record []byte) bool {
+	before, _ := readExisting(original, record, nil) // kubeinit has merged into that file, so it loads
+	now, err := readExisting(present, record, nil)
+	return err != nil || slices.ContainsFunc(paths(now.keys), func(path keyPath) bool {
+		return !reflect.DeepEqual(lookUp(now.keys, path), lookUp(before.keys, path))
+	})
 }
 
 // enableCRI takes the kubelet's plug-in out of disabled_plugins, where Docker's package of containerd has it.
@@ -146,6 +167,15 @@ func lookUp(t table, path keyPath) any {
 		t, _ = t[key].(table)
 	}
 	return t[path[len(path)-1]]
+}
+
+// set sets a value, and creates the tables above it.
+func set(t table, path keyPath, value bool) {
+	nested := table{path[len(path)-1]: value}
+	for _, key := range slices.Backward(path[:len(path)-1]) {
+		nested = table{key: nested}
+	}
+	overlay(t, nested)
 }
 
 // remove deletes a value, and the tables that become empty by that.

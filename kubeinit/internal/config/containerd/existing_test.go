@@ -92,3 +92,36 @@ func TestFileThatCannotBeMergedIsRefused(t *testing.T) {
 		t.Errorf("got %v for settings of another schema than the file's", err)
 	}
 }
+
+const gpuRuntime = `version = 2
+[plugins.'io.containerd.grpc.v1.cri'.containerd]
+default_runtime_name = 'nvidia'
+runtimes.nvidia.runtime_type = 'io.containerd.runc.v2'
+runtimes.gvisor.runtime_type = 'io.containerd.runsc.v1'
+`
+
+func TestEachRuntimeWithRuncGetsTheCgroupDriverOfTheKubelet(t *testing.T) {
+	got := mustRender(t, containerd1, "", gpuRuntime)
+	if strings.Count(got, "SystemdCgroup = true") != 2 || CheckEffective([]byte(got), []byte(got)) != nil {
+		t.Errorf("want the driver for runc and nvidia in\n%s", got)
+	}
+	if again := mustRender(t, containerd1, "", got); again != got || Edited([]byte(gpuRuntime), []byte(got), nil) {
+		t.Errorf("the driver counts as a key of the host in\n%s", again)
+	}
+}
+
+func TestImportThatCancelsASettingIsFound(t *testing.T) {
+	written := mustRender(t, containerd1, "", "")
+	for dump, want := range map[string]string{
+		gpuRuntime: "SystemdCgroup = true for the runtime nvidia",
+		strings.Replace(written, CNIPlugins, "/usr/lib/cni", 1): `bin_dir = "/opt/cni/bin"`,
+	} {
+		if err := CheckEffective([]byte(written), []byte(dump)); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("got %v, want %s", err, want)
+		}
+	}
+	migrated := strings.Replace(mustRender(t, containerd2, "", ""), CNIPlugins, "/default", 1)
+	if err := CheckEffective([]byte(written), []byte(migrated)); err != nil {
+		t.Errorf("the tables of another schema: %v", err)
+	}
+}

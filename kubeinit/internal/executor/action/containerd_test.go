@@ -4,6 +4,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/planetmesh/planetmesh/kubeinit/internal/config/containerd"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/action"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/action/actiontest"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
@@ -105,6 +106,33 @@ func TestRollbackOfPackagesRestoresDirectories(t *testing.T) {
 			if _, err := m.Stat(t.Context(), dir); (err == nil) != want {
 				t.Errorf("the package stays: %t; %s exists: %t, want %t", packageStays, dir, err == nil, want)
 			}
+		}
+	}
+}
+
+func TestRollbackKeepsKeysThatTheHostHasAddedToContainerd(t *testing.T) {
+	const (
+		original = "version = 2 # a comment\noom_score = 1\n"
+		merged   = "version = 2\noom_score = 1\nstate = '/of/the/inventory'\n"
+		edited   = merged + "root = '/disk2'\n"
+	)
+	for present, want := range map[string]string{merged: original, edited: edited} {
+		m := actiontest.New("a")
+		m.Put(containerd.File, original, 0o644, 0, 0)
+		var steps phase.List
+		steps.Add(phase.Prepare, "a", "config", action.File{Path: containerd.File, Content: []byte(merged)})
+		steps.Add(phase.Prepare, "a", "keys", action.File{Path: containerd.RecordFile, Content: []byte(`["state"]`)})
+		warned := false
+		e := &phase.Executor{Hosts: map[string]host.Host{"a": m}, Warn: func(string) { warned = true }}
+		if _, err := e.Apply(t.Context(), steps); err != nil {
+			t.Fatal(err)
+		}
+		m.Put(containerd.File, present, 0o644, 0, 0)
+		if _, err := e.Undo(t.Context(), steps, []string{"a"}); err != nil {
+			t.Fatal(err)
+		}
+		if got, err := m.ReadFile(t.Context(), containerd.File); err != nil || string(got) != want || warned != (present == edited) {
+			t.Errorf("%q becomes %q (%v), with a warning: %t", present, got, err, warned)
 		}
 	}
 }

@@ -43,6 +43,7 @@ type Log struct {
 	now  func() time.Time
 
 	mu           sync.Mutex // guards the fields below
+	configEdited *bool      // see Intent.spareEditedConfig; nil until a rollback has asked
 	transactions []Transaction
 	size         int  // of the file, in bytes
 	torn         bool // the last line of the file may be incomplete, because a write was cut off

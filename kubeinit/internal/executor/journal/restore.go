@@ -29,6 +29,10 @@ func (in *Intent) Restore(ctx context.Context) error {
 			errs = append(errs, err)
 			continue
 		}
+		if spared, err := in.spareEditedConfig(ctx, b); spared || err != nil {
+			errs = append(errs, err)
+			continue
+		}
 		// Mounts are checked for each state, because an earlier command may have stopped the service that had the mounts.
 		deletedPaths := (&Transaction{Before: []Before{b}}).Deletes()
 		if err := CheckUnmounted(ctx, in.log.host, deletedPaths...); err != nil {

@@ -1,6 +1,7 @@
 package steps
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -8,6 +9,7 @@ import (
 	"net/netip"
 	"strings"
 
+	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/config/containerd"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/config/kubeadm"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/action"
@@ -94,6 +96,7 @@ func (b *Builder) containerd(h *inventory.Host) {
 		b.steps.Add(phase.Prepare, h.Name, "containerd.toml", file)
 		unit.Files = []action.File{file}
 		b.recordExtraKeys(h)
+		b.steps.Add(phase.Prepare, h.Name, "containerd-imports", checkImports(text))
 	}
 	if env := b.in.Inventory.ProxyEnv(h); env != nil {
 		file := action.File{Path: proxyDropIn, Content: []byte(generated + "[Service]\nEnvironment=" + strings.Join(env, " ") + "\n"), Unit: unit.Name}
@@ -108,6 +111,25 @@ func (b *Builder) containerd(h *inventory.Host) {
 		b.steps.Add(phase.Prepare, h.Name, strings.ReplaceAll(d[1:], "/", "-"), action.Directory{Path: d, Mode: 0o711})
 	}
 	b.steps.Add(phase.Prepare, h.Name, "containerd", unit)
+}
+
+// checkImports returns a check that no imported file cancels the settings of config.toml, whose new content is text. The check
+// passes until that content is written.
+func checkImports(text []byte) phase.Action {
+	return action.Check{Name: "imports of containerd", Test: func(ctx context.Context, h host.Host) error {
+		if present, _ := h.ReadFile(ctx, containerd.File); !bytes.Equal(present, text) { // the file's own step reports an error
+			return nil
+		}
+		out, err := h.Run(ctx, host.Command{Args: []string{"containerd", "config", "dump"}})
+		if _, ran := errors.AsType[*host.ExitError](err); ran { // the unit's step reports why
+			return nil
+		}
+		if lost := containerd.CheckEffective(text, []byte(out.Stdout)); lost != nil {
+			return cli.Hint(fmt.Errorf("%s: %w", h.Name(), lost), "move the keys of the files that "+containerd.File+
+				" imports into that file, and delete the imported files; containerd config dump shows the result")
+		}
+		return err
+	}}
 }
 
 // recordExtraKeys adds the step for containerd.RecordFile, which exists only while the inventory has extraToml.
