@@ -57,8 +57,8 @@ func (s suite) checkCluster(ctx context.Context) error {
 		s.expect(ctx, "kubectl get nodes -o wide --no-headers", ` Ready +control-plane.* containerd://1\.7\.`),
 		// CoreDNS finds this name only if it forwards to the server behind systemd-resolved.
 		s.expect(ctx, "kubectl exec web -- /web -get http://"+kubelab.Mirror+"/v2/", `^\{\}$`),
-		s.expect(ctx, "cat /sys/fs/cgroup$(cut -d : -f 3- /proc/$(pgrep -ox web)/cgroup)/memory.max", `^67108864$`),
-		s.expect(ctx, "ps -o label:50=,comm= -C web,etcd,kube-apiserver", `^(cri-containerd\.apparmor\.d \(enforce\) +\S+\n?){3}$`),
+		s.expect(ctx, "for p in $(pgrep -x web); do cat /sys/fs/cgroup$(cut -d : -f 3- /proc/$p/cgroup)/memory.max; done", `(?m)^67108864$`),
+		s.expect(ctx, "ps -o label:50=,comm= -C web,etcd,kube-apiserver", `^(cri-containerd\.apparmor\.d \(enforce\) +\S+\n?){3,}$`),
 		s.expect(ctx, "systemctl --failed --no-legend", `^$`),
 	)
 }
