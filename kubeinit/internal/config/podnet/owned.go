@@ -35,11 +35,12 @@ const PolicyQueue = 98
 // PolicyFiles returns the files of PolicyService. The chain runs after destination NAT, so that the engine sees the pod behind
 // a Service, and after the filter. What the node itself sends, such as the kubelet's probes, does not pass that hook.
 //
-// A flow without replies stays in the state new. The engine gives the label 100 to each flow that it has admitted.
+// A flow without replies stays in the state new. The engine gives the label 28 to each flow that it has admitted. Its source calls
+// that label 100, because it counts the bytes from the other end (generateLabelMask in v1.1.1).
 func PolicyFiles() []File {
 	const chain = `	chain pods {
 		type filter hook prerouting priority -85; policy accept;
-		ct label 100 accept
+		ct label 28 accept
 		ct state new iifname %[1]q queue num %[2]d
 		ct state new fib daddr oifname %[1]q queue num %[2]d
 	}
