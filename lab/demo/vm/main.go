@@ -46,8 +46,8 @@ func run(ctx context.Context, out io.Writer) error {
 			return err
 		}
 		s := suite{Shell: kubeharness.Shell{World: world, Out: out, Bin: dir, User: kubeharness.Operator}, vm: vm}
-		err = harness.Steps(ctx, s.checkHost, s.install, s.checkCluster, s.protectDatabase, s.checkPolicies, s.failClosed,
-			s.reboot, s.checkHost, s.checkCluster, s.checkPolicies, s.refusePolicies, s.enforcePolicies, s.checkPolicies, s.reset)
+		err = harness.Steps(ctx, s.checkHost, s.install, s.checkNewCluster, s.protectDatabase, s.checkPolicies, s.failClosed,
+			s.reboot, s.checkHost, s.checkRebootedCluster, s.checkPolicies, s.refusePolicies, s.enforcePolicies, s.checkPolicies, s.reset)
 		if err != nil && config.Collect != "" {
 			err = errors.Join(err, vm.Collect(ctx, config.Collect))
 		}

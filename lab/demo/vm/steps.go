@@ -47,8 +47,14 @@ func (s suite) install(ctx context.Context) error {
 	return s.expect(ctx, createWorkload, "service/web exposed")
 }
 
+func (s suite) checkNewCluster(ctx context.Context) error { return s.checkCluster(ctx, 0) }
+
+// checkRebootedCluster also expects the two pods of createDatabase.
+func (s suite) checkRebootedCluster(ctx context.Context) error { return s.checkCluster(ctx, 2) }
+
 // checkCluster begins with a request of the pod, because after a reboot the API still has the node's earlier conditions.
-func (s suite) checkCluster(ctx context.Context) error {
+// others is the number of pods beside web, which have no memory limit.
+func (s suite) checkCluster(ctx context.Context, others int) error {
 	if err := await(ctx, func() error { return s.expect(ctx, "kubectl exec web -- /web -get http://web:8080", `^pod=web `) }); err != nil {
 		return err
 	}
@@ -57,8 +63,10 @@ func (s suite) checkCluster(ctx context.Context) error {
 		s.expect(ctx, "kubectl get nodes -o wide --no-headers", ` Ready +control-plane.* containerd://1\.7\.`),
 		// CoreDNS finds this name only if it forwards to the server behind systemd-resolved.
 		s.expect(ctx, "kubectl exec web -- /web -get http://"+kubelab.Mirror+"/v2/", `^\{\}$`),
-		s.expect(ctx, "for p in $(pgrep -x web); do cat /sys/fs/cgroup$(cut -d : -f 3- /proc/$p/cgroup)/memory.max; done", `(?m)^67108864$`),
-		s.expect(ctx, "ps -o label:50=,comm= -C web,etcd,kube-apiserver", `^(cri-containerd\.apparmor\.d \(enforce\) +\S+\n?){3,}$`),
+		s.expect(ctx, "for p in $(pgrep -x web); do cat /sys/fs/cgroup$(cut -d : -f 3- /proc/$p/cgroup)/memory.max; done | sort",
+			fmt.Sprintf(`^67108864(\nmax){%d}$`, others)),
+		s.expect(ctx, "ps -o label:50=,comm= -C web,etcd,kube-apiserver",
+			fmt.Sprintf(`^(cri-containerd\.apparmor\.d \(enforce\) +\S+\n?){%d}$`, 3+others)),
 		s.expect(ctx, "systemctl --failed --no-legend", `^$`),
 	)
 }
