@@ -47,7 +47,7 @@ var (
 	})
 	BackupOverdue = Status.declare(controlPlaneStatusSubject, Check{
 		name:  "backup-overdue",
-		cause: "The scheduled backup of a control plane is missing, truncated, or three hours late.",
+		cause: "The scheduled backup of a control plane is missing, damaged, or three hours late.",
 		fix:   "Run `kubeinit apply`, or start the backup's unit with the printed command.",
 	})
 	CertificateExpires = Status.declare(controlPlaneStatusSubject, Check{
