@@ -22,6 +22,7 @@ func TestOperations(t *testing.T) {
 		{"KubeconfigWorksOutsideTheCluster", kubeconfigWorksOutsideTheCluster},
 		{"CertificatesAreRenewed", certificatesAreRenewed},
 		{"RedecideChangesNamesAndTimers", redecideChangesNamesAndTimers},
+		{"CancellingImportIsRefusedInAdvance", cancellingImportIsRefusedInAdvance},
 		{"SnapshotMatchesItsChecksum", snapshotMatchesItsChecksum},
 		{"DeploymentJoinsAMesh", deploymentJoinsAMesh},
 	})
@@ -149,6 +150,26 @@ func redecideChangesNamesAndTimers(t *testing.T, c *cluster) {
 		t.Errorf("plan after all that:\n%s", out)
 	}
 	c.assertConverged()
+}
+
+// The pattern is relative, and also matches config.toml, whose present content lacks the driver.
+func cancellingImportIsRefusedInAdvance(t *testing.T, c *cluster) {
+	c.ensureInstalled()
+	c.on("node01", `cd /etc/containerd && cp config.toml /root/ && sed -i -e '/^imports/d' -e '1i imports = ["*.toml"]' -e '/SystemdCgroup/d' config.toml`)
+	if _, out := c.kubeinit("plan"); strings.Contains(out, "containerd loads lacks") || !strings.Contains(out, "config.toml") {
+		t.Errorf("the plan without an imported file:\n%s", out)
+	}
+	c.on("node01", `printf 'version = 2\n[plugins."io.containerd.grpc.v1.cri".cni]\nconf_dir = "/etc/other"\n' >/etc/containerd/other.toml`)
+	before := c.on("node01", "cat /etc/containerd/config.toml")
+	for _, args := range [][]string{{"plan"}, {"apply", "--yes"}} {
+		if code, out := c.kubeinit(args...); code == 0 || !strings.Contains(out, `containerd loads lacks conf_dir = "/etc/cni/net.d"`) {
+			t.Errorf("%s: exit %d\n%s", args[0], code, out)
+		}
+	}
+	if after := c.on("node01", "cat /etc/containerd/config.toml"); after != before {
+		t.Errorf("a refused apply has changed the file:\n%s", after)
+	}
+	c.on("node01", "rm /etc/containerd/other.toml && mv /root/config.toml /etc/containerd/")
 }
 
 func snapshotMatchesItsChecksum(t *testing.T, c *cluster) {

@@ -113,15 +113,21 @@ func (b *Builder) containerd(h *inventory.Host) {
 	b.steps.Add(phase.Prepare, h.Name, "containerd", unit)
 }
 
-// checkImports returns a check that no imported file cancels the settings of config.toml, whose new content is text. The check
-// passes until that content is written.
+// dumpWithInput prints containerd's configuration as if the file $0 had the content of the standard input. It needs a mount
+// namespace of its own. A copy at another path would not do, because imports may be relative, or may match the file itself.
+const dumpWithInput = `mount -n -t tmpfs -o mode=700 tmpfs /tmp && cat >/tmp/new && mount -n --bind /tmp/new "$0" && umount -n /tmp &&
+exec containerd config dump`
+
+// checkImports returns a check that no imported file cancels the settings of config.toml, whose new content is text. A plan
+// runs the check before that content is written.
 func checkImports(text []byte) phase.Action {
 	return action.Check{Name: "imports of containerd", Test: func(ctx context.Context, h host.Host) error {
+		dump := host.Command{Args: []string{"containerd", "config", "dump"}}
 		if present, _ := h.ReadFile(ctx, containerd.File); !bytes.Equal(present, text) { // the file's own step reports an error
-			return nil
+			dump = host.Command{Args: []string{"unshare", "--mount", "sh", "-c", dumpWithInput, containerd.File}, Stdin: bytes.NewReader(text)}
 		}
-		out, err := h.Run(ctx, host.Command{Args: []string{"containerd", "config", "dump"}})
-		if _, ran := errors.AsType[*host.ExitError](err); ran { // the unit's step reports why
+		out, err := h.Run(ctx, dump)
+		if _, ran := errors.AsType[*host.ExitError](err); ran { // containerd is not installed yet, or the unit's step reports why
 			return nil
 		}
 		if lost := containerd.CheckEffective(text, []byte(out.Stdout)); lost != nil {
