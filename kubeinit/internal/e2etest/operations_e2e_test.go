@@ -155,7 +155,8 @@ func redecideChangesNamesAndTimers(t *testing.T, c *cluster) {
 // The pattern is relative, and also matches config.toml, whose present content lacks the driver.
 func cancellingImportIsRefusedInAdvance(t *testing.T, c *cluster) {
 	c.ensureInstalled()
-	c.on("node01", `cd /etc/containerd && cp config.toml /root/ && sed -i -e '/^imports/d' -e '1i imports = ["*.toml"]' -e '/SystemdCgroup/d' config.toml`)
+	c.on("node01", `cd /etc/containerd && cp config.toml /root/ &&
+		sed -i -e '/^imports/d' -e '1i imports = ["*.toml"]' -e '/SystemdCgroup/d' config.toml`)
 	if _, out := c.kubeinit("plan"); strings.Contains(out, "containerd loads lacks") || !strings.Contains(out, "config.toml") {
 		t.Errorf("the plan without an imported file:\n%s", out)
 	}

@@ -23,7 +23,16 @@ func TestRecoveryWithThreeControlPlanes(t *testing.T) {
 		{"EtcdLeaderIsMovedBack", etcdLeaderIsMovedBack},
 		{"ProxyDiscoversAPIServers", proxyDiscoversAPIServers},
 		{"SnapshotRestoresLostQuorum", snapshotRestoresLostQuorum},
+		{"ResetForgetsAFailedRenewal", resetForgetsAFailedRenewal},
 	})
+}
+
+func resetForgetsAFailedRenewal(_ *testing.T, c *cluster) {
+	c.ensureInstalled()
+	c.on("node01", `d=/run/systemd/system/kubeinit-certs.service.d && mkdir $d &&
+		printf '[Service]\nExecStart=\nExecStart=/bin/false\n' >$d/a.conf && systemctl daemon-reload &&
+		! systemctl restart kubeinit-certs && rm -r $d && systemctl daemon-reload && systemctl is-failed kubeinit-certs`)
+	c.ensureClean()
 }
 
 func dnsPrefersTheSameZone(t *testing.T, c *cluster) {

@@ -151,6 +151,26 @@ func TestUnitIsChangedAndRolledBackMoreOftenThanSystemdStartsAUnit(t *testing.T)
 	}
 }
 
+func TestRemovedUnitDoesNotStayAmongTheFailedUnits(t *testing.T) {
+	timer := service("work\n", "")
+	timer.Name = "p.timer"
+	timer.Files = append(timer.Files, action.File{Path: "/etc/systemd/system/p.timer", Content: []byte("hourly\n")})
+	for _, unit := range []action.Unit{service("work\n", ""), timer} {
+		m := actiontest.New("a")
+		if _, err := apply(t, m, unit); err != nil {
+			t.Fatal(err)
+		}
+		m.FailUnit("p.service")
+		if err := rollBack(t, m); err != nil {
+			t.Fatal(err)
+		}
+		out, err := m.Run(t.Context(), host.Command{Args: []string{"systemctl", "show", "p.service"}})
+		if err != nil || !strings.Contains(out.Stdout, "ActiveState=inactive") {
+			t.Errorf("p.service after the rollback of %s: %v\n%s", unit.Name, err, out.Stdout)
+		}
+	}
+}
+
 func mustRun(t *testing.T, m *actiontest.Machine, args ...string) {
 	t.Helper()
 	if _, err := m.Run(t.Context(), host.Command{Args: args}); err != nil {

@@ -25,12 +25,19 @@ const (
 // (StartLimitBurst in systemd.unit(5)). A rollback starts a unit once for each change in the journal, and reaches that
 // limit on a fast host. StartUnit therefore resets the unit's counter first, with "systemctl reset-failed".
 func StartUnit(ctx context.Context, h host.Host, log func(string), verb StartVerb, unit string) error {
-	// reset-failed exits with an error for a unit that systemd has not loaded. Such a unit has no counter.
-	err := run(ctx, h, "systemctl", "reset-failed", "--", unit)
-	if _, exited := errors.AsType[*host.ExitError](err); err != nil && !exited {
+	if err := resetFailed(ctx, h, unit); err != nil {
 		return err
 	}
-	_, err = h.Run(ctx, host.Command{Args: []string{"systemctl", string(verb), "--", unit}, Output: log})
+	_, err := h.Run(ctx, host.Command{Args: []string{"systemctl", string(verb), "--", unit}, Output: log})
+	return err
+}
+
+// resetFailed makes systemd forget a unit's failure and its starts.
+func resetFailed(ctx context.Context, h host.Host, unit string) error {
+	err := run(ctx, h, "systemctl", "reset-failed", "--", unit)
+	if _, exited := errors.AsType[*host.ExitError](err); exited { // systemd has not loaded the unit, and so has nothing to forget
+		return nil
+	}
 	return err
 }
 
@@ -65,6 +72,10 @@ func restoreUnit(ctx context.Context, h host.Host, b Before) error {
 	}
 	if b.Enabled != "enabled" && enabled == "enabled" {
 		errs = append(errs, run(ctx, h, "systemctl", "disable", "--", b.Name))
+	}
+	if enabled == "not-found" {
+		// A failed unit outlasts its file, and keeps the host "degraded". Of a timer, it is the service that fails.
+		errs = append(errs, resetFailed(ctx, h, strings.Replace(b.Name, ".timer", ".service", 1)))
 	}
 	switch {
 	case b.Active && !active:

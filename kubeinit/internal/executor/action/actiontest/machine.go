@@ -76,6 +76,7 @@ type unit struct {
 	enabled bool
 	active  bool
 	masked  bool
+	failed  bool
 	loaded  string // content of the unit file when systemd read it last
 	starts  int
 
@@ -140,6 +141,15 @@ func (m *Machine) SetUnit(name, content string, enabled, active bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.units[name] = unit{enabled: enabled, active: active, loaded: content}
+}
+
+// FailUnit ends a unit with an error. systemd lists such a unit even after its file is gone.
+func (m *Machine) FailUnit(name string) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	u := m.units[name]
+	u.active, u.failed = false, true
+	m.units[name] = u
 }
 
 // Starts is how often a unit was started or restarted.

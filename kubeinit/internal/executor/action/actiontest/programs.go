@@ -251,7 +251,7 @@ func (m *Machine) systemctl(args []string, _ []byte) (string, int) {
 	if verb == "show" {
 		return showUnit(u, found), 0
 	}
-	if !found && !u.active {
+	if !found && !u.active && !u.failed {
 		return "Unit " + name + " not found.", 5
 	}
 	if code := u.do(verb, file.data); code != 0 {
@@ -273,6 +273,9 @@ func showUnit(u unit, found bool) string {
 	if u.masked {
 		load, file = "masked", "masked"
 	}
+	if u.failed {
+		active = "failed"
+	}
 	if u.active {
 		active = "active"
 	}
@@ -293,7 +296,7 @@ func (u *unit) do(verb, file string) int {
 	case "stop":
 		u.active = false
 	case "reset-failed":
-		u.recentStarts = 0
+		u.recentStarts, u.failed = 0, false
 	case "reload-or-restart":
 		if strings.Contains(file, "broken") {
 			return 1
