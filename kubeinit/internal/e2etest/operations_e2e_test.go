@@ -162,8 +162,9 @@ func cancellingImportIsRefusedInAdvance(t *testing.T, c *cluster) {
 	}
 	c.on("node01", `printf 'version = 2\n[plugins."io.containerd.grpc.v1.cri".cni]\nconf_dir = "/etc/other"\n' >/etc/containerd/other.toml`)
 	before := c.on("node01", "cat /etc/containerd/config.toml")
+	const want = `loads lacks bin_dir = "/opt/cni/bin", conf_dir = "/etc/cni/net.d", SystemdCgroup = true for the runtime runc`
 	for _, args := range [][]string{{"plan"}, {"apply", "--yes"}} {
-		if code, out := c.kubeinit(args...); code == 0 || !strings.Contains(out, `containerd loads lacks conf_dir = "/etc/cni/net.d"`) {
+		if code, out := c.kubeinit(args...); code != 1 || !strings.Contains(out, want) {
 			t.Errorf("%s: exit %d\n%s", args[0], code, out)
 		}
 	}
