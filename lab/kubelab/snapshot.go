@@ -125,8 +125,7 @@ func DiffAll(before, after map[string]string) []string {
 	return diff
 }
 
-var systemState = regexp.MustCompile(` (/var/lib/(dpkg|apt|sudo)|/run/(sudo|systemd/ask-password-block)|` +
-	`/etc/(machine-id|ld.so.cache)|network-(pre|online).target)\b`)
+var systemState = regexp.MustCompile(` (/var/lib/(dpkg|apt|sudo)|/run/(sudo|systemd/ask-password-block)|/etc/(machine-id|ld.so.cache)|network-online.target)\b`)
 
 // firstBootUnits have ConditionNeedsUpdate (systemd.unit(5)), so they are active after a host's first boot, and inactive
 // after its second boot.

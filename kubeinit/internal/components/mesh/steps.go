@@ -118,7 +118,9 @@ func (b *builder) addMember(m *Config, h *inventory.Host) {
 		last = add("meshd.yaml", newAddressConfig(b.inv, h, m.states), last) // after the join, which would try the seeds too
 	}
 	// meshd.service pulls this unit in. The step exists so that a rollback stops the unit.
-	last = add("killswitch", action.Unit{Name: meshunit.KillSwitchName, Files: []action.File{killSwitch}, Active: action.Yes}, last)
+	last = add("killswitch", action.Unit{
+		Name: meshunit.KillSwitchName, Files: []action.File{killSwitch}, Target: "network-pre.target", Active: action.Yes,
+	}, last)
 	last = add("meshd", action.Unit{
 		Name: meshunit.Name, Files: []action.File{unit}, Version: program.SHA256, Enabled: action.Yes, Active: action.Yes,
 	}, last)

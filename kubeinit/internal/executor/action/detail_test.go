@@ -171,6 +171,25 @@ func TestRemovedUnitDoesNotStayAmongTheFailedUnits(t *testing.T) {
 	}
 }
 
+func TestRollbackStopsOnlyATargetThatTheUnitHasPulledIn(t *testing.T) {
+	for _, wasActive := range []bool{false, true} {
+		m := actiontest.New("a")
+		m.SetUnit("pre.target", "[Unit]\n", false, wasActive)
+		unit := service("Wants=pre.target\n", "")
+		unit.Target = "pre.target"
+		if _, err := apply(t, m, unit); err != nil {
+			t.Fatal(err)
+		}
+		mustRun(t, m, "systemctl", "start", "pre.target") // the simulation has no dependencies
+		if err := rollBack(t, m); err != nil {
+			t.Fatal(err)
+		}
+		if _, active, err := journal.UnitState(t.Context(), m, "pre.target"); err != nil || active != wasActive {
+			t.Errorf("active after the rollback: %v, %v; want %v", active, err, wasActive)
+		}
+	}
+}
+
 func mustRun(t *testing.T, m *actiontest.Machine, args ...string) {
 	t.Helper()
 	if _, err := m.Run(t.Context(), host.Command{Args: args}); err != nil {

@@ -34,6 +34,8 @@ type Unit struct {
 	Version string
 	// Reloads says that the running unit can reload changed files. The unit is then reloaded instead of restarted.
 	Reloads bool
+	// Target is a target that the unit pulls in. A rollback stops the target if it was inactive before.
+	Target string
 	// Enabled says whether the unit starts at boot, and Active says whether it runs now.
 	Enabled, Active Setting
 }
@@ -166,7 +168,7 @@ func (u Unit) Apply(ctx context.Context, h host.Host, log func(string)) error {
 	if err != nil {
 		return err
 	}
-	if err := u.keep(ctx, enabled, active); err != nil {
+	if err := u.keep(ctx, h, enabled, active); err != nil {
 		return err
 	}
 	if err := h.Remove(ctx, u.stampPath()); err != nil {
@@ -184,9 +186,12 @@ func (u Unit) Apply(ctx context.Context, h host.Host, log func(string)) error {
 
 // keep saves the unit's state and files in the journal. A rollback restores the entries in reverse order: it stops the
 // unit (TypeStop), restores the stamp and the files, and then restores the unit's state (TypeUnit).
-func (u Unit) keep(ctx context.Context, enabled string, active bool) error {
+func (u Unit) keep(ctx context.Context, h host.Host, enabled string, active bool) error {
 	intent, err := journal.From(ctx)
 	if err != nil {
+		return err
+	}
+	if err := u.keepTarget(ctx, h, intent); err != nil {
 		return err
 	}
 	if err := intent.Keep(ctx, journal.Before{Type: journal.TypeUnit, Name: u.Name, Enabled: enabled, Active: active}); err != nil {
@@ -201,6 +206,18 @@ func (u Unit) keep(ctx context.Context, enabled string, active bool) error {
 		return err
 	}
 	return intent.Keep(ctx, journal.Before{Type: journal.TypeStop, Name: u.Name, Enabled: enabled, Active: active})
+}
+
+// keepTarget saves the state of an inactive Target. An active one is not saved, because systemctl cannot start a passive target.
+func (u Unit) keepTarget(ctx context.Context, h host.Host, intent *journal.Intent) error {
+	if u.Target == "" {
+		return nil
+	}
+	enabled, active, err := journal.UnitState(ctx, h, u.Target)
+	if err != nil || active {
+		return err
+	}
+	return intent.Keep(ctx, journal.Before{Type: journal.TypeUnit, Name: u.Target, Enabled: enabled})
 }
 
 // writeFiles writes each file of the unit that differs from the file on the host.
