@@ -41,6 +41,15 @@ func resetFailed(ctx context.Context, h host.Host, unit string) error {
 	return err
 }
 
+// StopCommand returns the command with which a rollback stops a unit that kubeinit has started. A target stops alone, because
+// units of the host may have come to require it.
+func StopCommand(unit string) []string {
+	if strings.HasSuffix(unit, ".target") {
+		return []string{"systemctl", "stop", "--job-mode=ignore-dependencies", "--", unit}
+	}
+	return []string{"systemctl", "stop", "--", unit}
+}
+
 // stopUnit stops a unit whose files are about to be restored, and disables the unit unless it was enabled before.
 func stopUnit(ctx context.Context, h host.Host, b Before) error {
 	enabled, active, err := UnitState(ctx, h, b.Name)
@@ -49,7 +58,7 @@ func stopUnit(ctx context.Context, h host.Host, b Before) error {
 	}
 	var errs []error
 	if active {
-		errs = append(errs, run(ctx, h, "systemctl", "stop", "--", b.Name))
+		errs = append(errs, run(ctx, h, StopCommand(b.Name)...))
 	}
 	if enabled == "enabled" && b.Enabled != "enabled" {
 		errs = append(errs, run(ctx, h, "systemctl", "disable", "--", b.Name))
@@ -81,7 +90,7 @@ func restoreUnit(ctx context.Context, h host.Host, b Before) error {
 	case b.Active && !active:
 		errs = append(errs, StartUnit(ctx, h, nil, Start, b.Name))
 	case !b.Active && active:
-		errs = append(errs, run(ctx, h, "systemctl", "stop", "--", b.Name))
+		errs = append(errs, run(ctx, h, StopCommand(b.Name)...))
 	}
 	return errors.Join(errs...)
 }

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/journal"
 )
 
 // kubeadm reset alone does not return a host to its earlier state: links, nftables tables, kernel parameters and
@@ -38,6 +39,9 @@ systemctl is-active --quiet kubelet && echo "active kubelet"
 systemctl is-active --quiet network-online.target && echo "online yes"
 true
 `
+
+// stopOnlineTarget is the shell command that stops network-online.target, which the units of the kubelet and of HAProxy pull in.
+var stopOnlineTarget = strings.Join(journal.StopCommand("network-online.target"), " ")
 
 // cleanTable defines a shell function that removes the chains of kubelet, kube-proxy and CNI
 // plug-ins from an iptables table, with the rules that jump to them. It succeeds if no rule is
@@ -93,7 +97,7 @@ fi
 	}
 	targetWasActive := len(kept["online"]) > 0
 	if !targetWasActive { // The kubelet's unit wants network-online.target, and so has started it.
-		b.WriteString("systemctl stop network-online.target 2>/dev/null\n")
+		b.WriteString(stopOnlineTarget + " 2>/dev/null\n")
 	}
 	// These commands remove the network namespaces of pods.
 	b.WriteString(`for m in $(awk '$2 ~ "^/run/netns/cni-|^/var/run/netns/cni-" {print $2}' /proc/mounts | sort -r); do umount "$m" 2>/dev/null || umount -l "$m"; done

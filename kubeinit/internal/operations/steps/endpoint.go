@@ -149,7 +149,7 @@ func (b *Builder) haproxy(h *inventory.Host) {
 		Unless: []string{"test", "-e", before},
 		Do:     [][]string{{"sh", "-c", "for u in haproxy.service network-online.target; do systemctl is-active --quiet $u && echo $u; done > " + before + "; true"}},
 		Rollback: [][]string{{"sh", "-c", "grep -q haproxy.service " + before + " || rm -f /run/haproxy.pid /run/haproxy-master.sock /var/lib/haproxy/dev/log; " +
-			"grep -q network-online.target " + before + " || systemctl stop network-online.target; rm -f " + before}},
+			"grep -q network-online.target " + before + " || " + stopOnlineTarget + "; rm -f " + before}},
 	})
 	b.steps.Add(phase.Proxy, h.Name, "haproxy", action.Unit{
 		Name: haproxyUnit, Files: []action.File{file}, Reloads: true, Enabled: action.Yes, Active: action.Yes,

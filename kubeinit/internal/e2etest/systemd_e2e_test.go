@@ -64,3 +64,28 @@ func TestStartUnitResetsTheStartLimitOfSystemd(t *testing.T) {
 		})
 	}
 }
+
+func TestStopCommandSparesTheUnitsThatRequireATarget(t *testing.T) {
+	const target, unit = "network-online.target", "users.service"
+	const unitFile = "[Unit]\nRequires=" + target + "\nAfter=" + target + "\n[Service]\nExecStart=/bin/sleep infinity\n"
+	h := labHost{machine: newTutorialCluster(t, "master01").world.Host("master01")}
+	if err := h.machine.WriteFile(t.Context(), "/etc/systemd/system/"+unit, []byte(unitFile), 0o644); err != nil {
+		t.Fatal(err)
+	}
+	for _, c := range []struct {
+		stop     []string
+		wantUnit bool
+	}{{[]string{"systemctl", "stop", target}, false}, {journal.StopCommand(target), true}} {
+		if err := journal.StartUnit(t.Context(), h, nil, journal.Start, unit); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := h.Run(t.Context(), host.Command{Args: c.stop}); err != nil {
+			t.Fatal(err)
+		}
+		for name, want := range map[string]bool{target: false, unit: c.wantUnit} {
+			if _, active, err := journal.UnitState(t.Context(), h, name); err != nil || active != want {
+				t.Errorf("%s after %q: active %v, %v; want %v", name, c.stop, active, err, want)
+			}
+		}
+	}
+}
