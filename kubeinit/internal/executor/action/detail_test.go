@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"path"
 	"slices"
 	"strconv"
 	"strings"
@@ -156,8 +157,15 @@ func TestRemovedUnitDoesNotStayAmongTheFailedUnits(t *testing.T) {
 	timer.Name = "p.timer"
 	timer.Files = append(timer.Files, action.File{Path: "/etc/systemd/system/p.timer", Content: []byte("hourly\n")})
 	for _, unit := range []action.Unit{service("work\n", ""), timer} {
+		// As in a real run, each file has an earlier step, so it still exists while the unit is rolled back.
+		var steps []phase.Step
+		for _, f := range unit.Files {
+			f.Unit = unit.Name
+			steps = append(steps, phase.Step{ID: "prepare/a/" + path.Base(f.Path), Phase: phase.Prepare, Host: "a", Action: f})
+		}
+		steps = append(steps, phase.Step{ID: "policy/a/unit", Phase: phase.Policy, Host: "a", Action: unit})
 		m := actiontest.New("a")
-		if _, err := apply(t, m, unit); err != nil {
+		if _, err := (&phase.Executor{Hosts: map[string]host.Host{"a": m}, Parallel: 1}).Apply(t.Context(), steps); err != nil {
 			t.Fatal(err)
 		}
 		m.FailUnit("p.service")

@@ -25,17 +25,17 @@ const (
 // (StartLimitBurst in systemd.unit(5)). A rollback starts a unit once for each change in the journal, and reaches that
 // limit on a fast host. StartUnit therefore resets the unit's counter first, with "systemctl reset-failed".
 func StartUnit(ctx context.Context, h host.Host, log func(string), verb StartVerb, unit string) error {
-	if err := resetFailed(ctx, h, unit); err != nil {
+	if err := ifLoaded(ctx, h, "reset-failed", unit); err != nil {
 		return err
 	}
 	_, err := h.Run(ctx, host.Command{Args: []string{"systemctl", string(verb), "--", unit}, Output: log})
 	return err
 }
 
-// resetFailed makes systemd forget a unit's failure and its starts.
-func resetFailed(ctx context.Context, h host.Host, unit string) error {
-	err := run(ctx, h, "systemctl", "reset-failed", "--", unit)
-	if _, exited := errors.AsType[*host.ExitError](err); exited { // systemd has not loaded the unit, and so has nothing to forget
+// ifLoaded runs a verb of systemctl that only a loaded unit needs.
+func ifLoaded(ctx context.Context, h host.Host, verb, unit string) error {
+	err := run(ctx, h, "systemctl", verb, "--", unit)
+	if _, exited := errors.AsType[*host.ExitError](err); exited { // systemd has not loaded the unit
 		return nil
 	}
 	return err
@@ -82,17 +82,26 @@ func restoreUnit(ctx context.Context, h host.Host, b Before) error {
 	if b.Enabled != "enabled" && enabled == "enabled" {
 		errs = append(errs, run(ctx, h, "systemctl", "disable", "--", b.Name))
 	}
-	if enabled == "not-found" {
-		// A failed unit outlasts its file, and keeps the host "degraded". Of a timer, it is the service that fails.
-		errs = append(errs, resetFailed(ctx, h, strings.Replace(b.Name, ".timer", ".service", 1)))
-	}
 	switch {
 	case b.Active && !active:
 		errs = append(errs, StartUnit(ctx, h, nil, Start, b.Name))
 	case !b.Active && active:
 		errs = append(errs, run(ctx, h, StopCommand(b.Name)...))
 	}
+	if !b.Active {
+		errs = append(errs, forgetFailure(ctx, h, b.Name))
+	}
 	return errors.Join(errs...)
+}
+
+// forgetFailure clears the failure of a stopped unit, which would outlast the unit's file and keep the host "degraded".
+// Of a timer, it is the service that fails. The stop of the timer only begins the stop of that service.
+func forgetFailure(ctx context.Context, h host.Host, unit string) error {
+	name, isTimer := strings.CutSuffix(unit, ".timer")
+	if !isTimer {
+		return ifLoaded(ctx, h, "reset-failed", unit)
+	}
+	return errors.Join(ifLoaded(ctx, h, "stop", name+".service"), ifLoaded(ctx, h, "reset-failed", name+".service"))
 }
 
 // UnitState returns a unit's state as systemctl is-enabled prints it, or "not-found", and whether the unit is active
