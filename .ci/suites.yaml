@@ -860,12 +860,15 @@ suites:
 
   - name: record-state
     tier: manual
-    help: record the state directories of the meshd of RELEASE (the last), for the tests of stored data; root, two minutes
+    help: record the state directories of this tree's meshd, or that of RELEASE, for the tests of stored data; root, two minutes
     needs: ip nft openssl openvpn ping
+    builds: bin/meshd
     run: |
-      release=${RELEASE:-$(.ci/release last)}
-      .ci/release meshd "$release" bin/tools/meshd-recorded
-      netns_run ./lab/recordstate -release "$release" -meshd bin/tools/meshd-recorded
+      if [[ ${RELEASE:-} ]]; then
+        .ci/release meshd "$RELEASE" bin/tools/meshd-recorded
+        set -- -release "$RELEASE" -meshd bin/tools/meshd-recorded
+      fi
+      netns_run ./lab/recordstate -meshd bin/meshd "$@"
 
   - name: limits
     tier: manual

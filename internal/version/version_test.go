@@ -143,3 +143,27 @@ func TestNumberFollowsTheReleases(t *testing.T) {
 	}
 	add(Number)
 }
+
+// The tests of stored data open whichever recordings exist, so a missing one would go unnoticed there.
+func TestEveryReleaseIsRecorded(t *testing.T) {
+	table, err := os.ReadFile("releases.txt")
+	if err != nil {
+		t.Fatal(err)
+	}
+	releases := regexp.MustCompile(`(?m)^\d+\.\d+\.\d+`).FindAllString(string(table), -1)
+	if !strings.HasSuffix(Number, "-dev") { // The commit of a release cannot be in its own table.
+		releases = append(releases, Number)
+	}
+	for pattern, recorded := range map[string][]string{
+		"internal/testsupport/meshdstate/testdata/%s.json.gz": releases,
+		"overlay/core/testdata/state-%s.json":                 releases,
+		"kubeinit/internal/storedtest/testdata/%s.zip":        releases,
+		"testbed/plugin/testdata/stored/%s.tar.gz":            releases[1:], // 0.1.0 had no test bed
+	} {
+		for _, release := range recorded {
+			if _, err := os.Stat("../../" + fmt.Sprintf(pattern, release)); err != nil {
+				t.Errorf(`%v; see "Make a release" in docs/dev/conventions.md`, err)
+			}
+		}
+	}
+}

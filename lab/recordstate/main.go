@@ -2,7 +2,7 @@
 // the state directory, and records the files together with the answers of the control socket. Package meshdstate gives the
 // recordings to the tests whose names begin with TestStored.
 //
-//	make record-state RELEASE=NUMBER
+//	make record-state [RELEASE=NUMBER]
 //
 // When a release stores something new, add a step to steps.go before you record that release.
 package main
@@ -22,6 +22,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/testsupport/meshdstate"
+	"github.com/planetmesh/planetmesh/internal/version"
 	"github.com/planetmesh/planetmesh/lab/meshlab"
 	"github.com/planetmesh/planetmesh/lab/netlab"
 )
@@ -32,11 +33,11 @@ var requests = []string{
 }
 
 func main() {
-	release := flag.String("release", "", "`NUMBER` of the release whose meshd runs")
+	release := flag.String("release", version.Number, "`NUMBER` of the release whose meshd runs")
 	dir := flag.String("out", "internal/testsupport/meshdstate/testdata", "`directory` of the recordings")
 	meshlab.Main("recordstate", func(ctx context.Context, meshd string, out io.Writer) error {
 		if _, err := parseRelease(*release); err != nil {
-			return fmt.Errorf("-release %q: want a number from internal/version/releases.txt: %w", *release, err)
+			return fmt.Errorf("-release %q: want the number of a release, without -dev: %w", *release, err)
 		}
 		file := *dir + "/" + *release + meshdstate.Suffix
 		if _, err := os.Stat(file); err == nil {
@@ -60,7 +61,7 @@ func main() {
 
 func parseRelease(text string) ([]int, error) {
 	n := make([]int, 3)
-	_, err := fmt.Sscanf(text, "%d.%d.%d", &n[0], &n[1], &n[2])
+	_, err := fmt.Sscanf(text, "%d.%d.%d\n", &n[0], &n[1], &n[2])
 	return n, err
 }
 

@@ -2,11 +2,13 @@ package main
 
 import (
 	"context"
+	"fmt"
 	"strings"
 	"syscall"
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/system/sleep"
+	"github.com/planetmesh/planetmesh/internal/testsupport/meshdstate"
 )
 
 // The hosts. The n-th has the address 203.0.113.n and the LAN 10.n.0.0/24.
@@ -14,7 +16,7 @@ const (
 	zurich = "zurich" // the founder and exit node, with route sets and all kinds of attached peers
 	lima   = "lima"   // the second issuer, which uses the exit node
 	oslo   = "oslo"   // a strict member, which is drained and then stopped
-	gone   = "gone"   // a member that is removed, and later a leaf
+	gone   = "gone"   // a member that is removed, later of another organisation, and then a leaf
 	branch = "branch" // runs the distribution's OpenVPN, as a router and as a client
 )
 
@@ -30,6 +32,9 @@ func (r *recorder) steps(ctx context.Context) {
 	r.attach(ctx)
 	r.makeTickets(ctx)
 	r.setRules(ctx)
+	if r.since("0.7.0") {
+		r.endImport(ctx)
+	}
 	if r.since("0.6.0") {
 		r.recordTransaction(ctx)
 	}
@@ -50,6 +55,18 @@ func (r *recorder) steps(ctx context.Context) {
 		r.await(ctx, gone, "meshd health")
 		r.recordCrash(ctx, "leaf", gone)
 	}
+	if r.since("0.7.0") {
+		r.recordBackup(ctx)
+	}
+}
+
+// recordBackup stops the founder first, so that the backup has exactly the files that are recorded beside it.
+func (r *recorder) recordBackup(ctx context.Context) {
+	answers := r.answers(ctx, zurich)
+	r.stop(ctx, zurich)
+	r.run(ctx, zurich, fmt.Sprintf("meshd backup %s --identity %s --config %s --state %s",
+		meshdstate.BackupFile, meshdstate.BackupKey, meshdstate.ConfigFile, meshdstate.StateDir))
+	r.keep(zurich+"-backup", r.files(ctx, zurich), answers)
 }
 
 func (r *recorder) recordCrash(ctx context.Context, name, host string) {
@@ -200,6 +217,18 @@ func (r *recorder) setRules(ctx context.Context) {
 	if r.since("0.5.0") {
 		r.run(ctx, zurich, "meshd export | sed 's/^default: allow/default: deny/' >acme.yaml; meshd apply acme.yaml --yes")
 	}
+}
+
+// endImport imports the prefix of another organisation, and deletes that import again. The gateways store when it has ended.
+func (r *recorder) endImport(ctx context.Context) {
+	r.write(gone, "ticket", r.run(ctx, zurich, "meshd ticket --state state --org kyoto-u --site-prefix kyoto- --prefix 10.21.0.0/16"))
+	r.run(ctx, gone, "rm -r state; meshd join --state state --site kyoto-main --prefix 10.21.1.0/24 - <ticket; rm ticket")
+	r.start(ctx, gone, "device: netstack\n")
+	r.run(ctx, zurich, "meshd export | sed 's|^imports: .*|imports: [{prefix: 10.21.0.0/16, from: kyoto-u}]|' | meshd apply - --yes")
+	r.await(ctx, zurich, "grep -q 10.21.1.0/24 state/protected")
+	r.run(ctx, zurich, "meshd export | sed '/^imports:/s|.*|imports: []|; /^ *- .*10.21.0.0/d' | meshd apply - --yes")
+	r.await(ctx, zurich, `grep -q '10.21.1.0/24","ended"' state/protected`)
+	r.stop(ctx, gone)
 }
 
 // recordTransaction records the issuer in the middle of meshd apply, where it waits for a frozen gateway. The answers are those

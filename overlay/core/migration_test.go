@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -28,6 +29,19 @@ type savedState struct {
 }
 
 func stateFile(release string) string { return "testdata/state-" + release + ".json" }
+
+// recordedReleases returns the numbers of the releases that have a state file. The first is 0.1.0.
+func recordedReleases(t *testing.T) (releases []string) {
+	t.Helper()
+	files, err := filepath.Glob(stateFile("*"))
+	if err != nil || len(files) == 0 {
+		t.Fatalf("no state is recorded: %v", err)
+	}
+	for _, file := range files {
+		releases = append(releases, strings.TrimSuffix(strings.TrimPrefix(filepath.Base(file), "state-"), ".json"))
+	}
+	return releases
+}
 
 func releasedState(t *testing.T, release string) (saved savedState) {
 	t.Helper()
@@ -58,7 +72,7 @@ func savedWorld(t *testing.T, saved savedState) (*world, core.Ticket) {
 
 func TestStateOfEveryReleaseOpensWhole(t *testing.T) {
 	t.Parallel()
-	for _, release := range []string{"0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0"} {
+	for _, release := range recordedReleases(t) {
 		t.Run(release, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) { checkOpensWhole(t, release, releasedState(t, release)) })
 		})
@@ -132,7 +146,7 @@ func checkDocumentAndRevokedPhone(w *world) {
 func TestRemovalAndOrganisationOfAReleaseOutlastTheirCertificates(t *testing.T) {
 	testwait.Long(t)
 	t.Parallel()
-	for _, release := range []string{"0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0"} {
+	for _, release := range recordedReleases(t)[1:] { // 0.1.0 has neither
 		t.Run(release, func(t *testing.T) { checkRemovalAndOrganisation(t, release) })
 	}
 }
@@ -141,7 +155,8 @@ func checkRemovalAndOrganisation(t *testing.T, release string) {
 	synctest.Test(t, func(t *testing.T) {
 		w, _ := savedWorld(t, releasedState(t, release))
 		defer w.stop()
-		time.Sleep(100 * day) // virtual
+		removed, _ := core.Existing(w.stores[4])
+		time.Sleep(time.Until(removed.NotAfter) + 70*day) // virtual; the lifetime of certificates differs between releases
 		for _, i := range []int{0, 1, 2, 4} {
 			w.start(i)
 		}

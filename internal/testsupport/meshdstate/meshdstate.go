@@ -1,5 +1,5 @@
 // Package meshdstate has the state directories that the meshd of each release has written, for the tests that open them.
-// "make record-state RELEASE=NUMBER" records a release with lab/recordstate. A recording is compressed JSON, which
+// "make record-state" records a release with lab/recordstate. A recording is compressed JSON, which
 // "zcat FILE | jq" shows. Its keys were made for the recording, and protect nothing.
 package meshdstate
 
@@ -34,6 +34,12 @@ const RecordedDir = "/run/netlab"
 const (
 	ConfigFile = "meshd.yaml"
 	StateDir   = "state"
+)
+
+// The entries of Gateway.Files that meshd backup has written, at a gateway that was stopped.
+const (
+	BackupFile = "backup.age"
+	BackupKey  = "backup.key"
 )
 
 // Gateway is the disk of one gateway at one moment, and what the release has said about that gateway.
@@ -81,21 +87,23 @@ type Reader string
 
 // The readers. The test of Daemon opens a whole gateway, and must read every file that no other reader claims.
 const (
-	Daemon   Reader = "daemon"
-	Attach   Reader = "attach"
-	Hostnet  Reader = "hostnet"
-	Router   Reader = "router"
-	Connsync Reader = "connsync"
-	Failover Reader = "failover"
+	Daemon    Reader = "daemon"
+	Attach    Reader = "attach"
+	Hostnet   Reader = "hostnet"
+	Router    Reader = "router"
+	Connsync  Reader = "connsync"
+	Failover  Reader = "failover"
+	Reconcile Reader = "reconcile"
 )
 
 // claims has the files that only a gateway with an interface or with running peers reads.
 var claims = map[Reader][]string{
-	Attach:   {"attached", "attached-peers", "openvpn-*.leases", "openvpn-*.time", "wireguard-*.key"},
-	Hostnet:  {"hostnet.journal", "hostnet-*.journal"},
-	Router:   {"hostnet.interface", "hostnet.killswitch", "hostnet.protection"},
-	Connsync: {"flows"},
-	Failover: {"handed-over"},
+	Attach:    {"attached", "attached-peers", "openvpn-*.leases", "openvpn-*.time", "wireguard-*.key"},
+	Hostnet:   {"hostnet.journal", "hostnet-*.journal"},
+	Router:    {"hostnet.interface", "hostnet.killswitch", "hostnet.protection"},
+	Connsync:  {"flows"},
+	Failover:  {"handed-over"},
+	Reconcile: {"protected"},
 }
 
 func readerOf(name string) Reader {
@@ -136,6 +144,12 @@ func (g Gateway) Answer(t *testing.T, path string, v any) {
 // Each runs a subtest for each recorded gateway that has files of a reader. dir has a copy of all files of that gateway.
 func Each(t *testing.T, reader Reader, test func(t *testing.T, g Gateway, dir string)) {
 	t.Helper()
+	Where(t, func(g Gateway) bool { return len(g.StateFiles(reader)) > 0 }, test)
+}
+
+// Where is Each for the gateways for which has is true. The test fails if there is none.
+func Where(t *testing.T, has func(Gateway) bool, test func(t *testing.T, g Gateway, dir string)) {
+	t.Helper()
 	found := false
 	for _, release := range releases() {
 		gateways, err := read(release)
@@ -143,14 +157,14 @@ func Each(t *testing.T, reader Reader, test func(t *testing.T, g Gateway, dir st
 			t.Fatalf("recording of %s: %v", release, err)
 		}
 		for _, g := range gateways {
-			if len(g.StateFiles(reader)) > 0 {
+			if has(g) {
 				found = true
 				t.Run(release+"/"+g.Name, func(t *testing.T) { test(t, g, g.extract(t)) })
 			}
 		}
 	}
 	if !found {
-		t.Fatalf("no recording has a file of %s", reader)
+		t.Fatal("no recording has the files of this test")
 	}
 }
 

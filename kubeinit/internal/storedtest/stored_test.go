@@ -23,21 +23,17 @@ import (
 )
 
 // forReleases runs a subtest for each release from first on. dir has the files that the release has stored.
-// A release that was not recorded fails.
 func forReleases(t *testing.T, first string, test func(t *testing.T, release, dir string)) {
 	t.Helper()
 	tested := false
-	for line := range strings.Lines(string(read(t, "../../../internal/version/releases.txt"))) {
-		release, _, _ := strings.Cut(line, " ")
-		if strings.HasPrefix(line, "#") || !atLeast(t, release, first) {
+	for _, file := range must(filepath.Glob("testdata/*.zip"))(t) {
+		release := strings.TrimSuffix(filepath.Base(file), ".zip")
+		if !atLeast(t, release, first) {
 			continue
 		}
 		tested = true
 		t.Run(release, func(t *testing.T) {
-			archive, err := zip.OpenReader(filepath.Join("testdata", release+".zip"))
-			if err != nil {
-				t.Fatalf("%v; testdata/README.md says how to record a release", err)
-			}
+			archive := must(zip.OpenReader(file))(t)
 			defer archive.Close()
 			dir := t.TempDir()
 			check(t, os.CopyFS(dir, archive))
@@ -45,7 +41,7 @@ func forReleases(t *testing.T, first string, test func(t *testing.T, release, di
 		})
 	}
 	if !tested {
-		t.Fatalf("no release since %s is listed", first)
+		t.Fatalf("no release since %s is recorded", first)
 	}
 }
 
