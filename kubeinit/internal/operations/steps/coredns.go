@@ -142,7 +142,7 @@ func (*dnsSpread) String() string { return "placement of CoreDNS" }
 type dnsPlacement struct {
 	missing []string // zones that could run a replica and have none
 	surplus []string // ready pods whose zone already has a ready replica
-	settled bool     // all pods are ready
+	settled bool     // all pods are ready, except those on nodes that are down
 }
 
 // takesDNS reports whether CoreDNS can be scheduled on a node. The tolerations are kubeadm's
@@ -208,8 +208,10 @@ func (s *dnsSpread) read(ctx context.Context) (dnsPlacement, error) {
 	zoneOf := map[string]string{} // by node name
 	missing := map[string]bool{}  // the zones that could run a replica and have none
 	served := map[string]bool{}   // the zones with a ready replica
+	down := map[string]bool{}     // by node name
 	byNode := hasOneZone(nodes)
 	for _, n := range nodes {
+		down[n.Metadata.Name] = n.Down()
 		zone := n.Metadata.Labels[kubeadm.ZoneLabel]
 		if byNode {
 			zone = n.Metadata.Name
@@ -227,6 +229,7 @@ func (s *dnsSpread) read(ctx context.Context) (dnsPlacement, error) {
 		zone := zoneOf[pod.Spec.NodeName]
 		delete(missing, zone)
 		switch {
+		case down[pod.Spec.NodeName]: // Kubernetes replaces this pod only after five minutes.
 		case !pod.Status.Conditions.Ready():
 			p.settled = false
 		case served[zone]:

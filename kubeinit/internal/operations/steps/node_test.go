@@ -124,10 +124,12 @@ func TestCoreDNSMovesToAZoneWithoutAReplica(t *testing.T) {
 		lasts           time.Duration // until node b takes pods
 		firstFails      bool          // the first replica is not ready from then on
 		oneZone         bool
+		thirdIsDown     bool // a further replica is on a node that is down
 		moves, warnings int
 	}{
 		"free":                        {spec: `{}`, moves: 1},
 		"one zone":                    {spec: `{}`, oneZone: true, moves: 1},
+		"another node is down":        {spec: `{}`, thirdIsDown: true, moves: 1},
 		"full":                        {spec: `{}`, lasts: time.Hour, moves: 3, warnings: 1},
 		"cordoned":                    {spec: `{"unschedulable":true}`, lasts: time.Hour},
 		"tainted":                     {spec: `{"taints":[{"key":"gpu","effect":"NoSchedule"}]}`, lasts: time.Hour},
@@ -142,19 +144,25 @@ func TestCoreDNSMovesToAZoneWithoutAReplica(t *testing.T) {
 				node = strings.Replace(node, `zone":%[1]q`, `zone":"z"`, 1)
 			}
 			free := time.Now().Add(tt.lasts)
+			nodes, pods := `{"items":[`, `{"items":[`
+			if tt.thirdIsDown {
+				nodes += `{"metadata":{"name":"c"},"status":{"conditions":[{"type":"Ready","status":"Unknown"}]}},`
+				pods += `{"spec":{"nodeName":"c"}},`
+			}
 			h.On("kubectl * get nodes *", func(context.Context, hosttest.Call) hosttest.Result {
 				spec := "{}"
 				if time.Now().Before(free) {
 					spec = tt.spec
 				}
-				return hosttest.Result{Stdout: `{"items":[` + fmt.Sprintf(node, "a", "{}") + "," + fmt.Sprintf(node, "b", spec) + `]}`}
+				return hosttest.Result{Stdout: nodes + fmt.Sprintf(node, "a", "{}") + "," + fmt.Sprintf(node, "b", spec) + `]}`}
 			})
 			h.On("kubectl * get pods *", func(context.Context, hosttest.Call) hosttest.Result {
 				first := ready
 				if tt.firstFails && !time.Now().Before(free) {
 					first = `"status":{}`
 				}
-				return hosttest.Result{Stdout: `{"items":[{"spec":{"nodeName":"a"},` + first + `},{"metadata":{"name":"two"},"spec":{"nodeName":"` + second + `"},` + ready + `}]}`}
+				return hosttest.Result{Stdout: pods + `{"spec":{"nodeName":"a"},` + first +
+					`},{"metadata":{"name":"two"},"spec":{"nodeName":"` + second + `"},` + ready + `}]}`}
 			})
 			h.On("kubectl * delete pod two *", func(context.Context, hosttest.Call) hosttest.Result {
 				if !time.Now().Before(free) {

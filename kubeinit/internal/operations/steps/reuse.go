@@ -57,6 +57,7 @@ func (b *Builder) collect(add func(*inventory.Host), h *inventory.Host) []phase.
 func (b *Builder) WithVerification(list phase.List) phase.List {
 	list = verify.Append(list, verify.Config{
 		Inventory: b.inventoryToVerify(), Decisions: b.in.Decisions, Hosts: b.in.Hosts, API: b.api, Warn: b.in.Warn,
+		Skipped:    b.in.Skipped,
 		Program:    func(host string) string { return b.in.Program(host).Path() },
 		PauseImage: kubeadm.PauseImage(b.cluster.Version, b.cluster.ImageRepository),
 	})

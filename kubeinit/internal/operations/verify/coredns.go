@@ -11,8 +11,9 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
 )
 
-// checkCoreDNS checks that all CoreDNS replicas are up to date and available.
-func checkCoreDNS(ctx context.Context, a *kube.Client) error {
+// checkCoreDNS checks that all CoreDNS replicas are up to date and available. A replica on a skipped host may be down
+// while another is available, because Kubernetes replaces the pods of a dead node only after five minutes.
+func checkCoreDNS(ctx context.Context, a *kube.Client, skipped map[string]bool) error {
 	plane, err := a.ReadyControlPlane(ctx)
 	if err != nil {
 		return fmt.Errorf("CoreDNS: %w", err)
@@ -35,7 +36,15 @@ func checkCoreDNS(ctx context.Context, a *kube.Client) error {
 		return fmt.Errorf("CoreDNS: %w %s", err, source)
 	}
 	statusIsStale := d.Status.ObservedGeneration < d.Metadata.Generation
-	ready := min(d.Status.UpdatedReplicas, d.Status.AvailableReplicas)
+	accounted := d.Status.AvailableReplicas
+	if len(skipped) > 0 && accounted > 0 && accounted < d.Spec.Replicas {
+		down, err := replicasDownOn(ctx, a, skipped)
+		if err != nil {
+			return fmt.Errorf("CoreDNS: %w", err)
+		}
+		accounted += down
+	}
+	ready := min(d.Status.UpdatedReplicas, accounted)
 	if statusIsStale || d.Spec.Replicas < 1 || ready < d.Spec.Replicas {
 		err := fmt.Errorf("CoreDNS: %d of %d replicas are up to date and %d available %s",
 			d.Status.UpdatedReplicas, d.Spec.Replicas, d.Status.AvailableReplicas, source)
@@ -43,4 +52,15 @@ func checkCoreDNS(ctx context.Context, a *kube.Client) error {
 		return kube.Progress(ready, cli.Hint(err, "kubectl -n kube-system describe pods -l k8s-app=kube-dns"))
 	}
 	return nil
+}
+
+// replicasDownOn counts the replicas on these nodes that are not ready and have no successor yet.
+func replicasDownOn(ctx context.Context, a *kube.Client, nodes map[string]bool) (count int, _ error) {
+	pods, err := kube.List[kubeobj.Pod](ctx, a, "pods", "-n", "kube-system", "-l", "k8s-app=kube-dns")
+	for _, pod := range pods {
+		if nodes[pod.Spec.NodeName] && !pod.Status.Conditions.Ready() && !pod.Metadata.Terminating() {
+			count++
+		}
+	}
+	return count, err
 }

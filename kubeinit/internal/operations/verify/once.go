@@ -29,7 +29,7 @@ func Once(ctx context.Context, c Config) (pods, services error) {
 		})
 	}
 	errs := make([]error, len(nodes)+1) // the result for CoreDNS, and then a result for each node
-	replicas := func(ctx context.Context, _ host.Host) error { return checkCoreDNS(ctx, c.API) }
+	replicas := func(ctx context.Context, _ host.Host) error { return checkCoreDNS(ctx, c.API, c.Skipped) }
 	errs[0] = addons.needing(replicas, kube.KubeProxy, kube.CoreDNS)(ctx, nil)
 	for i, n := range nodes {
 		wg.Go(func() {

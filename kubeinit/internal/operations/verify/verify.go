@@ -20,6 +20,8 @@ type Config struct {
 	Decisions plan.Decisions // the parameters with which the cluster is built, such as its address ranges
 	Hosts     map[string]host.Host
 	API       *kube.Client
+	// Skipped has the hosts that the run leaves out, because they do not answer.
+	Skipped map[string]bool
 	// Program returns the path of kubeinit on a node.
 	Program func(host string) string
 	// PauseImage is the sandbox image of the nodes.
@@ -75,7 +77,7 @@ func (b *checker) addAll() {
 			beforeServices = append(beforeServices, b.add(first, "second-pods", title, pods.withRanges(s.NodeRanges).run, allSteps))
 		}
 	}
-	replicas := func(ctx context.Context, _ host.Host) error { return checkCoreDNS(ctx, b.cfg.API) }
+	replicas := func(ctx context.Context, _ host.Host) error { return checkCoreDNS(ctx, b.cfg.API, b.cfg.Skipped) }
 	// needing ignores the failure of a check if an administrator has removed any of the named add-ons.
 	coreDNS := addons.needing(replicas, kube.KubeProxy, kube.CoreDNS)
 	beforeServices = append(beforeServices, b.add(first, "coredns", "verification of CoreDNS", coreDNS, allSteps))

@@ -3,6 +3,7 @@ package verify
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -144,12 +145,39 @@ func TestCoreDNSWantsAllReplicas(t *testing.T) {
 	} {
 		plane := kubetest.NewPlane(t, "master01")
 		plane.OnOutput("kubectl * get deployment coredns *", strings.Replace(all, tt.old, tt.new, 1))
-		err := checkCoreDNS(t.Context(), kube.NewClient(kubetest.Planes(plane)))
+		err := checkCoreDNS(t.Context(), kube.NewClient(kubetest.Planes(plane)), nil)
 		if (err == nil) != tt.ok {
 			t.Errorf("%s: %v", name, err)
 		}
 		if err != nil && !strings.Contains(err.Error(), "get deployment coredns") {
 			t.Errorf("%s: %v does not name the command", name, err)
+		}
+	}
+}
+
+func TestCoreDNSDoesNotWaitForTheReplicaOfASkippedHost(t *testing.T) {
+	const (
+		up      = `{"spec":{"nodeName":"master01"},"status":{"conditions":[{"type":"Ready","status":"True"}]}}`
+		broken  = `{"spec":{"nodeName":"master01"}}`
+		skipped = `{"spec":{"nodeName":"node01"}}`
+	)
+	for name, tt := range map[string]struct {
+		pods []string
+		ok   bool
+	}{
+		"on the skipped host": {[]string{up, skipped}, true},
+		"on another host":     {[]string{up, broken}, false},
+		"all on that host":    {[]string{skipped, skipped}, false},
+		"not yet noticed":     {[]string{broken, strings.Replace(up, "master01", "node01", 1)}, false},
+		"evicted":             {[]string{up, broken, `{"metadata":{"deletionTimestamp":"2030-01-01T00:00:00Z"},` + skipped[1:]}, false},
+	} {
+		plane, pods := kubetest.NewPlane(t, "master01"), strings.Join(tt.pods, ",")
+		plane.OnOutput("kubectl * get pods *", `{"items":[`+pods+`]}`)
+		plane.OnOutput("kubectl * get deployment coredns *",
+			fmt.Sprintf(`{"spec":{"replicas":2},"status":{"updatedReplicas":2,"availableReplicas":%d}}`, strings.Count(pods, "Ready")))
+		err := checkCoreDNS(t.Context(), kube.NewClient(kubetest.Planes(plane)), map[string]bool{"node01": true})
+		if (err == nil) != tt.ok {
+			t.Errorf("%s: %v", name, err)
 		}
 	}
 }
