@@ -191,11 +191,17 @@ func (h *Host) boot(ctx context.Context) error {
 const networkReset = `
 nft flush ruleset
 for link in $(ls /sys/class/net); do
-	case " lo $1 " in *" $link "*) ;; *) ip link delete "$link" 2>/dev/null || true ;; esac
+	case " lo $1 " in *" $link "*) ip link set "$link" group default ;; *) ip link delete "$link" 2>/dev/null || true ;; esac
 done
 ip address flush dev lo scope global
 ip route flush scope global || true
 ip -6 route flush type unreachable || true
+for family in -4 -6; do
+	for rule in $(ip $family rule | cut -d : -f 1 | grep -vxE '0|32766|32767'); do ip $family rule delete priority $rule; done
+	for table in $(ip -N $family route show table all | grep -oP ' table \K\d+' | sort -u | grep -vx 255); do
+		ip $family route flush table $table
+	done
+done
 `
 
 func (b *box) resetNetwork(ctx context.Context) error {

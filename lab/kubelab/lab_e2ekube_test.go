@@ -91,6 +91,8 @@ func TestPowerLossIsSilentAndDisksSurvive(t *testing.T) {
 	h := w.Host("master01")
 	mustSSH(t, w, "master01", "echo kept > /etc/kept; echo gone > /run/gone; sync; mkdir -p /sys/fs/cgroup/pids/gone/child; "+
 		"ip link add gone0 type bridge; nft add table inet gone; ip route add 10.9.0.0/16 via 192.168.10.1; ip route add unreachable fd09::/48", "")
+	mustSSH(t, w, "master01", "ip link set eth0 group 77; ip rule add table 77; ip -6 rule add table 77; "+
+		"ip route add unreachable 10.8.0.0/16 table 77; ip route add unreachable fd08::/48 table 77", "")
 	mustSSH(t, w, "master01", freezeProcess, "")
 	before, err := w.Host("master02").Snapshot(t.Context())
 	if err != nil {
@@ -113,6 +115,10 @@ func TestPowerLossIsSilentAndDisksSurvive(t *testing.T) {
 	got := mustSSH(t, w, "master01", "cat /etc/kept; ls /run/gone; ip link show gone0; nft list ruleset; ip route show; ip -6 route show; find /sys/fs/cgroup -name gone", "")
 	if !strings.HasPrefix(got, "kept\ndefault via 192.168.10.1 dev eth0") || strings.Contains(got, "gone") || strings.Contains(got, "10.9.") || strings.Contains(got, "fd09:") {
 		t.Errorf("after the power is back: %q", got)
+	}
+	const policyRouting = "for f in -4 -6; do ip $f rule; ip $f route show table all type unreachable; done; ip link show group 77"
+	if got, want := mustSSH(t, w, "master01", policyRouting, ""), mustSSH(t, w, "master02", policyRouting, ""); got != want {
+		t.Errorf("rules, tables and interface groups after the power is back: %q, want %q", got, want)
 	}
 	after, err := w.Host("master02").Snapshot(t.Context())
 	if err != nil {
