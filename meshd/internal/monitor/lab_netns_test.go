@@ -91,7 +91,9 @@ func overlayURL(t *testing.T, w *meshlab.Internet, host string) string {
 
 func TestListenerIsReadOnlyAndRefusesOtherOrganisations(t *testing.T) {
 	ctx := t.Context()
-	w := newInternet(t, meshlab.Site{Name: "zurich", Config: "metrics: overlay:9946"}, meshlab.Site{Name: "kyoto"}, meshlab.Site{Name: "uni-lagos"})
+	// Without its DNS server, Kyoto has no reason to listen on TCP.
+	w := newInternet(t, meshlab.Site{Name: "zurich", Config: "metrics: overlay:9946"},
+		meshlab.Site{Name: "kyoto", Config: "dns: {listen: off}"}, meshlab.Site{Name: "uni-lagos"})
 	w.Sites = w.Sites[:2]
 	must(t, w.Found(ctx))
 	must(t, w.RunAll(ctx))

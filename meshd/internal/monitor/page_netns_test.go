@@ -54,7 +54,7 @@ func TestPageFollowsALinkThatIsCutAndHealed(t *testing.T) {
 	b.Await("document.title.startsWith('Down: site lagos')")
 	b.AwaitText("#verdict", `^Not healthy: no tunnel works to gw-lagos\s+Fix: check the power and the line`)
 	b.AwaitText("#readout", "^gw-kyoto → gw-lagos: down")
-	b.AwaitText("#peers tbody tr", `^gw-lagos\s+unreachable\s+lagos[^]*100 %[^]*it has not answered`)
+	b.AwaitText("#peers tbody tr", `^gw-lagos\s+unreachable\s+lagos[^]*100 %[^]*it has been unreachable for \d`)
 	b.AwaitText("#routes", `10.0.3.0/24\s+down\s+lagos\s+gw-lagos`)
 	b.AwaitText("#events", `peer-down\s+gw-lagos`)
 	b.Await("$$('#graph .edge.down').length === 2 && $('#graph .node.down text').textContent === 'lagos'")
